@@ -31,12 +31,11 @@ pub(crate) struct Agenda {
     /// The last attempt that the loop has found gone. A clock that is set back may return to its time after a later attempt.
     pub(super) lost: Option<Seen>,
 
-    /// Whether the last attempt of this loop has failed, and other hosts may run the job.
+    /// Whether the last attempt of this loop has failed. It is never set for a job with `%H` in its name.
     pub(super) has_failed: bool,
     /// The last head start that the loop has given those hosts.
     pub(super) head_start: Option<HeadStart>,
-    /// When the loop has last asked ahead of the other hosts, because its own attempt had ended.
-    pub(super) asked_again_at: Option<HostTime>,
+    pub(super) early_look: Option<EarlyLook>,
 
     /// The scheduled time of the last finding.
     pub(super) looked_for: Option<Timestamp>,
@@ -44,6 +43,13 @@ pub(crate) struct Agenda {
     pub(super) given_up: Option<Timestamp>,
     /// The last time that the loop has logged as left out after a small move.
     pub(super) left_out: Option<Timestamp>,
+}
+
+/// The last look that the loop has brought forward, because its own attempt had ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EarlyLook {
+    pub(super) at: HostTime,
+    pub(super) planned: HostTime,
 }
 
 impl Agenda {
@@ -67,7 +73,7 @@ impl Agenda {
         // A clock that is set back may open a window again, and must not delay a planned look.
         if now < self.now {
             self.loaded_at = self.loaded_at.min(now);
-            self.asked_again_at = None;
+            self.early_look = None;
             self.look_at(now);
         }
         self.now = now;
@@ -106,8 +112,8 @@ impl Agenda {
         self.next_look(calendar, now);
         let Some(Occurrence { time, next }) = self.latest else { return };
         let is_half_way = now.has_reached(time.after(next.since(time) / 2));
-        if !is_half_way && self.next_look > Some(now) {
-            self.asked_again_at = Some(now);
+        if !is_half_way && let Some(planned) = self.next_look.filter(|planned| *planned > now) {
+            self.early_look = Some(EarlyLook { at: now, planned });
             self.look_at(now);
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Check, Clocks, Finding};
-use crate::model::{Fence, HostTime, Timestamp};
+use crate::model::{Fence, HostTime, RefusedRun, SkipReason, Timestamp};
 
 /// The usual wait.
 const LONGEST: Duration = Duration::from_secs(5);
@@ -43,6 +43,24 @@ impl HeadStart {
             end: store.after(wait),
             until: host.after(wait),
         }
+    }
+
+    /// Returns whether no attempt has followed this wait, and no other host asks for the latest `time`.
+    ///
+    /// Another job may have taken a key meanwhile, or the window was too short. After a further wait, that would happen again.
+    pub(super) fn was_in_vain(self, check: Check, time: Timestamp) -> bool {
+        if let Some(starts) = check.job().starts()
+            && starts.time >= self.time
+            && Some(starts.fence) != self.attempt
+        {
+            return false;
+        }
+        let is_of_other_host =
+            |run: &&RefusedRun| run.info.details().is_scheduled && run.info.host != check.line.info.host;
+        // A pause has kept all hosts out, with or without the wait.
+        let still_asks =
+            |run: &RefusedRun| run.at >= time || run.at >= self.time && run.skip_reason() == SkipReason::Paused;
+        !check.record.refused_runs().iter().filter(is_of_other_host).any(still_asks)
     }
 
     /// Returns the wait as it stands now, or `None` if the start of this `finding` needs a new wait.

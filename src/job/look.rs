@@ -9,9 +9,9 @@ use super::finding::{Seen, interval_during_attempt};
 use super::head_start::HeadStart;
 use super::registration::Registration;
 use super::{
-    Agenda, Attempt, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
+    Agenda, Check, Clocks, Decision, Finding, JobState, Line, Memory, Notice, Rule, Stage, Timetable, Verdict,
 };
-use crate::model::{HostTime, Mark, Occurrence, Record, Schedule, SkipReason, Timestamp};
+use crate::model::{HostTime, Mark, Occurrence, Record, Schedule, Timestamp};
 
 /// How much of the window a head start leaves for a look, the random delay and the run.
 const TIME_TO_START: Duration = Duration::from_secs(4);
@@ -21,14 +21,26 @@ pub(crate) struct Look {
     pub(crate) finding: Finding,
     /// Whether to start a run. The caller makes the writes of the look first.
     pub(crate) asks: bool,
-    /// Whether that run comes only because the last run has ended. The caller drops it if other jobs wait for its keys.
-    pub(crate) is_early: bool,
+    /// When the loop had planned to look, if that run comes earlier because the last run has ended.
+    planned: Option<HostTime>,
+    /// Whether it starts no run only because the other hosts go first.
+    pub(crate) gives_head_start: bool,
     pub(crate) schedule: Option<Schedule>,
     /// The mark by which the host asks for its turn, or dates the death of a holder.
     pub(crate) mark: Option<Mark>,
     pub(crate) notices: Vec<Notice>,
     /// The first time still to come for which the command may start.
     pub(crate) next_run: Option<Timestamp>,
+}
+
+impl Look {
+    /// Drops a run that comes earlier than planned if `others_wait` for its keys. A slow job would keep them out for ever.
+    pub(crate) fn give_way_if(&mut self, others_wait: impl FnOnce() -> bool) {
+        if self.planned.is_some() && others_wait() {
+            self.asks = false;
+            self.finding.next_look = self.planned;
+        }
+    }
 }
 
 /// All that one look knows.
@@ -134,7 +146,7 @@ impl Situation<'_> {
     ///
     /// A host on which the job hangs would otherwise get one time after the other.
     fn own_failure_has_kept_others_out(&self) -> Option<Look> {
-        let ended = self.agenda.asked_again_at?;
+        let ended = self.agenda.early_look?.at;
         let others_look = ended.after(interval_during_attempt(self.check)).min(ended.next_minute());
         if others_look <= self.check.clocks.host
             || self.finding.attempt.is_some()
@@ -148,12 +160,11 @@ impl Situation<'_> {
     /// Gives the other hosts a head start, as far as the window allows. This host may be broken.
     fn job_has_failed_here(&self) -> Option<Look> {
         let passes_turn = self.decision.writes.pass.is_some();
-        let head_start = match self.agenda.head_start.and_then(|begun| begun.continued(self.finding, self.check.clocks))
-        {
+        let last = self.agenda.head_start;
+        let head_start = match last.and_then(|last| last.continued(self.finding, self.check.clocks)) {
             Some(begun) => begun,
-            None if self.agenda.has_failed && !self.has_lost_time_to_other_job() => {
-                HeadStart::begin(self.check, self.finding, passes_turn)
-            }
+            None if last.is_some_and(|last| last.was_in_vain(self.check, self.time)) => return None,
+            None if self.agenda.has_failed => HeadStart::begin(self.check, self.finding, passes_turn),
             None => return None,
         };
         let last_moment = self.last_moment_to_ask();
@@ -165,7 +176,8 @@ impl Situation<'_> {
         if head_start.until <= self.check.clocks.host || passes_turn {
             return Some(self.ask(finding));
         }
-        Some(self.wait(Finding { next_look: Some(head_start.until.min(last_moment)), ..finding }))
+        let next_look = Some(head_start.until.min(last_moment));
+        Some(Look { gives_head_start: true, ..self.wait(Finding { next_look, ..finding }) })
     }
 }
 
@@ -202,21 +214,11 @@ impl<'a> Situation<'a> {
         HostTime::showing(end.before(TIME_TO_START))
     }
 
-    /// Returns whether another job has kept the last time out. With a head start, that job would always get the key first.
-    fn has_lost_time_to_other_job(&self) -> bool {
-        let Some(Attempt::Refused(run)) = self.job.last_attempt() else { return false };
-        let is_by_other_job = run.is_at_further_key() || run.by.as_ref().is_some_and(|by| !by.details().is_scheduled);
-        run.skip_reason() == SkipReason::Held && is_by_other_job && run.at < self.time
-    }
-
     /// Returns a look that starts a run. That run makes the writes.
     fn ask(&self, finding: Finding) -> Look {
-        let has_just_ended = self.agenda.asked_again_at.is_some_and(|at| self.check.clocks.host < at.next_minute());
-        Look {
-            asks: true,
-            is_early: has_just_ended && finding.attempt.is_none(),
-            ..self.store(None, finding, self.missed_time())
-        }
+        let planned = self.agenda.early_look.map(|early| early.planned);
+        let planned = planned.filter(|planned| self.check.clocks.host < *planned && finding.attempt.is_none());
+        Look { asks: true, planned, ..self.store(None, finding, self.missed_time()) }
     }
 
     /// Returns a look that makes the writes of a skipped run.
@@ -234,6 +236,18 @@ impl<'a> Situation<'a> {
             notices.push(Notice::Moved(moved));
         }
         let schedule = schedule.filter(|schedule| self.registration.is_news(schedule));
-        Look { finding, asks: false, is_early: false, schedule, mark: None, notices, next_run: self.next_run() }
+        if schedule.is_some() {
+            notices.extend(self.removed_time());
+        }
+        Look {
+            finding,
+            asks: false,
+            planned: None,
+            gives_head_start: false,
+            schedule,
+            mark: None,
+            notices,
+            next_run: self.next_run(),
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::look::Situation;
 use super::open_times::OpenTimes;
-use super::{Cause, Verdict};
+use super::{Calendar, Cause, Verdict};
 use crate::model::{Schedule, Timestamp};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -23,6 +23,8 @@ pub(crate) enum Notice {
         first: Timestamp,
         last: Timestamp,
     },
+    /// The time was waiting for its start, and the changed line does not have it.
+    Removed(Timestamp),
     Moved(Move),
 }
 
@@ -69,6 +71,20 @@ impl Situation<'_> {
             return None;
         }
         Some(Notice::BeforeEdit(time))
+    }
+
+    /// Returns the notice for the latest time of the stored schedule, if it could still get its first attempt there, but not here.
+    pub(super) fn removed_time(&self) -> Option<Notice> {
+        let stored = self.job.schedule()?;
+        let time = Calendar::of(stored)?.occurrence_at(self.job.now)?.time;
+        let is_waiting = self.job.backlog()?.has(time)
+            && !self.job.is_dismissed(time)
+            && !stored.limits.is_closed(time, self.job.now)
+            && self.job.starts().is_none_or(|starts| starts.time < time);
+        if !is_waiting || self.timetable.calendar.first_from(time) == Some(time) {
+            return None;
+        }
+        Some(Notice::Removed(time))
     }
 
     /// Returns the notice for the times that the `schedule` of an added line drops.

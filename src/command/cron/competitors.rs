@@ -1,5 +1,7 @@
 //! Finds the runs outside of this crontab that wait for a key of a job. They ask only at the start of a minute, so a job that
 //! starts again as soon as its run ends would keep them out.
+//!
+//! A record keeps one refusal for each host. So a refusal of the job itself can hide a run on the same host.
 
 use std::time::Duration;
 

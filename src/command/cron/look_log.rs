@@ -25,6 +25,9 @@ pub(super) fn log(job: &Job, look: &Look, stored: Option<&Schedule>) {
         );
         tell(MessageCode::OtherSchedule, &message);
     }
+    if look.gives_head_start {
+        log::debug!("'{key}' has failed on this host, so the other hosts go first");
+    }
     // No alarm tells of such a time, so `-q` does not hide it.
     let leave_out = |time, why: &str| {
         let message = format!("'{key}' leaves out {}, {why}{next_run}", calendar.format(time));
@@ -44,6 +47,7 @@ pub(super) fn log(job: &Job, look: &Look, stored: Option<&Schedule>) {
                 calendar.format(time)
             ),
             Notice::BeforeEdit(time) => leave_out(time, "which had passed when its line was loaded"),
+            Notice::Removed(time) => leave_out(time, "which was due, but is no time of its new schedule"),
             Notice::WithoutLine { first, last } => {
                 leave_out(
                     first,

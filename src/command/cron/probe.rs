@@ -155,9 +155,9 @@ fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answe
                 }
             };
             let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
-            if let Some(look) = look.as_mut().filter(|look| look.is_early) {
-                // After an error, the run of the next minute reports it.
-                look.asks = matches!(competitors::are_waiting(store, job, jobs), Ok(false));
+            if let Some(look) = &mut look {
+                // After an error, the planned run reports it.
+                look.give_way_if(|| competitors::are_waiting(store, job, jobs).unwrap_or(true));
             }
             let stored = record.schedule.clone();
             let report = report(question, record, look.as_ref(), clocks).map(Box::new);
