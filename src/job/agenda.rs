@@ -91,8 +91,8 @@ impl Agenda {
     }
 
     /// Plans a look for the next minute. That holds if the look that begins `now` finds nothing out.
-    pub(crate) const fn postpone(&mut self, now: HostTime) {
-        self.look_at(now.next_minute());
+    pub(crate) fn postpone(&mut self, now: HostTime) {
+        self.look_by(now.next_minute(), now);
     }
 
     /// Plans a look for `now` unless the job is settled, because what has kept it out may be gone.
@@ -102,7 +102,13 @@ impl Agenda {
 
     /// Plans a look soon, because the store was unreachable or the run has died. A job of each minute may still start.
     pub(crate) fn retry(&mut self, now: HostTime) {
-        self.look_at(now.after(RETRY).min(now.next_minute()));
+        self.look_by(now.after(RETRY).min(now.next_minute()), now);
+    }
+
+    /// Plans a look for a later `moment`. An earlier one that is still to come stays, because it may end a head start.
+    fn look_by(&mut self, moment: HostTime, now: HostTime) {
+        let planned = self.next_look.filter(|planned| *planned > now);
+        self.look_at(planned.unwrap_or(moment).min(moment));
     }
 
     /// Plans a look for `now`, because an attempt of this loop has ended that may have kept the latest time out.

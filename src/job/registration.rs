@@ -208,6 +208,8 @@ impl<'a> Registration<'a> {
         if first != due && due >= until {
             first = calendar.first_from(first.max(until))?;
         }
+        // Dismissed times are not due, but were missed.
+        let first = self.job.first_open().filter(|time| self.job.is_dismissed(*time)).unwrap_or(first);
         Some(Box::new(EarlierSchedule { expression, zone, utc_offset, first, last, until }))
     }
 }

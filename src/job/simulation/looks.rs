@@ -2,6 +2,7 @@
 
 use super::script::{Script, at, show};
 use crate::job::Notice;
+use crate::model::HostTime;
 
 const CASES: &[(&str, &str)] = &[
     // no special case
@@ -143,6 +144,37 @@ fn a_job_asks_again_when_its_run_ends_unless_it_is_half_way_to_its_next_time() {
         let planned = script.agenda.next_look(&script.calendar, script.now());
         assert_eq!(planned.map(|moment| show(moment.reading())).as_deref(), Some(next_look));
     }
+}
+
+#[test]
+fn an_early_look_that_gives_way_keeps_the_planned_look() {
+    let mut script = Script::play("01T03:00; start; 02T03:00; look");
+    script.agenda.look_at(HostTime::showing(at("02T03:00:10")));
+    for step in ["02T03:00:04", "succeed"] {
+        script.step(step);
+    }
+    let mut look = script.look();
+    look.give_way_if(|| true);
+    assert_eq!((look.asks, look.finding.next_look.map(HostTime::reading)), (false, Some(at("02T03:00:10"))));
+    script.step("02T03:00:10");
+    let mut look = script.look();
+    look.give_way_if(|| true);
+    assert!(look.asks);
+}
+
+#[test]
+fn the_error_of_an_earlier_run_does_not_prolong_a_head_start() {
+    let mut script = Script::play("01T03:00; start; fail; 02T03:00; look; 02T03:00:02");
+    let now = script.now();
+    script.agenda.postpone(now);
+    script.agenda.retry(now);
+    assert_eq!(script.agenda.next_look(&script.calendar, now).map(HostTime::reading), Some(at("02T03:00:05")));
+}
+
+#[test]
+fn dismissed_times_stay_missed_after_an_edit() {
+    let script = Script::play("03T12:00; dismiss; edit 0 2 * * *; look; 04T02:00; start; succeed");
+    assert_eq!(script.job().starts().map(|starts| starts.missed), Some(3));
 }
 
 #[test]
