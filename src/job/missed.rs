@@ -65,6 +65,10 @@ impl Gaps {
         let earlier = earlier_of(job).and_then(|earlier| {
             let calendar = Calendar::of_earlier(earlier)?;
             let mut gaps = gaps_between_successes(job, &calendar);
+            // A run of the present schedule may fit the earlier one by chance.
+            for gap in &mut gaps {
+                gap.end = gap.end.min(earlier.until.just_after());
+            }
             gaps.extend(gaps_at_change(job, earlier, &calendar, &present));
             Some((calendar, gaps))
         });
