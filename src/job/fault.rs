@@ -60,7 +60,7 @@ pub(super) struct Faults<'a> {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Started {
     fence: Fence,
-    time: Timestamp,
+    pub(super) time: Timestamp,
     number: u32,
 }
 
@@ -73,11 +73,11 @@ struct End<'a> {
 }
 
 impl<'a> Faults<'a> {
-    /// Returns `None` if the key has no schedule. `dead` is the last start that the caller has seen whose run has died.
+    /// Returns `None` if the key has no schedule. `dead` has the last starts that the caller has seen whose runs have died.
     pub(super) fn new(
         job: JobState<'a>,
         grace: Duration,
-        dead: Option<Started>,
+        dead: [Option<Started>; 2],
         mut excuses: Vec<RangeInclusive<Timestamp>>,
     ) -> Option<Self> {
         let open = OpenTimes::stored(job)?;
@@ -209,7 +209,7 @@ impl Started {
 
 impl<'a> End<'a> {
     /// Returns the ends of the attempts whose times are known, oldest first. Adds the spans of all attempts to the `excuses`.
-    fn all(job: JobState<'a>, dead: Option<Started>, excuses: &mut Vec<RangeInclusive<Timestamp>>) -> Vec<Self> {
+    fn all(job: JobState<'a>, dead: [Option<Started>; 2], excuses: &mut Vec<RangeInclusive<Timestamp>>) -> Vec<Self> {
         let record = job.record;
         let mut by_fence = BTreeMap::new();
         let kept = [&record.scheduled_success, &record.attempt].into_iter().filter_map(Option::as_deref);
@@ -218,7 +218,8 @@ impl<'a> End<'a> {
         }
         let mut ends: Vec<Self> = Vec::new();
         for event in by_fence.into_values() {
-            let started = Started::last(job).into_iter().chain(dead).find(|it| it.fence == event.fence);
+            let started =
+                Started::last(job).into_iter().chain(dead.into_iter().flatten()).find(|it| it.fence == event.fence);
             let occurrence = event.ending.as_ref().and_then(|ending| ending.details().occurrence);
             let Some(time) = occurrence.map(|occurrence| occurrence.time).or(started.map(|it| it.time)) else {
                 // If the clock of its host was ahead, the run has begun just before its own time.

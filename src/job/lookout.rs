@@ -44,9 +44,9 @@ struct Known {
     lost_until: Timestamp,
     /// The start and the end of the last outage that has had its own alarm.
     outage: (Timestamp, Timestamp),
-    /// The last attempt, and the last one whose run has died.
     started: Option<Started>,
-    dead: Option<Started>,
+    /// The last attempts whose runs have died, for two scheduled times. The older one may wait for the end of the quiet hour.
+    dead: [Option<Started>; 2],
     /// The record, if it had a schedule.
     record: Option<Fingerprint>,
 }
@@ -249,7 +249,10 @@ impl Lookout {
         known.lost_until = known.lost_until.min(job.now);
         known.started = Started::last(job);
         let mut attempts = known.started.into_iter().chain(self.known.started);
-        known.dead = attempts.find(|started| started.has_died(job.record)).or(known.dead);
+        if let Some(dead) = attempts.find(|started| started.has_died(job.record)) {
+            let older = known.dead.into_iter().flatten().find(|older| older.time != dead.time);
+            known.dead = [Some(dead), older];
+        }
         // A pause of a key of `--also` shows only in the refusals.
         let is_paused = |run: &&RefusedRun| run.skip_reason() == SkipReason::Paused && run.is_at_further_key();
         let refusals = job.record.refused_runs().iter().filter(is_paused).map(|run| run.at);
