@@ -68,6 +68,12 @@ impl Finding {
         let is_over = limits.are_used_up(count) || limits.is_closed(time, now.reading());
         let wait = match decision.verdict {
             Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(left),
+            // The run of a host with another schedule may replace the success that has only moved to this time.
+            Verdict::Skipped(Cause::Done { success, .. })
+                if success.occurrence.time < time && job.running_attempt().is_some() =>
+            {
+                Some(interval_during_attempt(check))
+            }
             Verdict::Skipped(_) => None,
             _ if is_over => None,
             _ => Some(interval(check, time, attempt)),

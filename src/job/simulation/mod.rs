@@ -93,6 +93,20 @@ fn assert_no_faults(faults: &[String]) {
 }
 
 #[test]
+fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
+    // An edit comes between a hiccup and its retry. A run of the new schedule fits the old one by chance.
+    for (seed, number) in [(7_104_050, 749), (7_104_139, 23)] {
+        let mut dice = Dice::new(seed, number);
+        let month = Month::generate(&mut dice);
+        assert_eq!(properties::check(&month, &Fleet::live_through(&month, dice)), Ok(()));
+    }
+    // Runs die for two times within the quiet hour after an alarm. A third schedule undoes a small move.
+    for (seed, number) in [(7_104_048, 132), (8_200_002, 408)] {
+        assert_eq!(live_with_loops(seed, number).fault, None);
+    }
+}
+
+#[test]
 fn a_job_keeps_its_promises_in_a_hundred_months() {
     check_months(100);
 }
