@@ -57,14 +57,21 @@ impl Month {
                 .map(|minutes| minutes * 60_000),
         };
         let bears_hiccup = limits.attempts.is_none_or(|limit| limit > 1 && limits.start_within_ms.is_some());
-        let hiccup = if bears_hiccup && dice.one_in(2) { Duration::from_secs(40) } else { Duration::ZERO };
+        let [old, new] = [old, new].map(|calendar| Times::of(calendar, &span));
+        // Summer time can bring two times so close that no tick follows the hiccup of the first.
+        let has_ticks = |schedule: &Times| schedule.times.windows(2).all(|pair| pair[1].since(pair[0]) > MINUTE * 10);
+        let hiccup = if bears_hiccup && dice.one_in(2) && has_ticks(&old) && has_ticks(&new) {
+            Duration::from_secs(40)
+        } else {
+            Duration::ZERO
+        };
         if is_calm && hiccup.is_zero() && limits.attempts != Some(1) && hosts.len() > 1 {
             hosts[0].is_broken = true;
             // A broken host could use all attempts if it had a schedule of its own, or more ticks than the others.
             hosts[0].change = hosts[1].change;
             hosts[0].tick = hosts.iter().map(|host| host.tick).max().unwrap_or_default();
         }
-        Self { old: Times::of(old, &span), new: Times::of(new, &span), span, limits, hosts, pauses, is_calm, hiccup }
+        Self { old, new, span, limits, hosts, pauses, is_calm, hiccup }
     }
 
     /// Returns the times at which the first and the last host get the new schedule.
