@@ -6,8 +6,8 @@
 use super::backlog::Backlog;
 use super::change::Coverage;
 use super::open_times::missed_under;
-use super::{Calendar, Check, JobState, OnBusy, Sent, Timetable};
-use crate::model::{EarlierSchedule, FirstTime, Occurrence, RefusedRun, Schedule, Timestamp};
+use super::{Calendar, Check, JobState, OnBusy, Sent, Stage, Timetable};
+use crate::model::{EarlierSchedule, FirstTime, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp};
 
 /// A line beside the record of its job.
 #[derive(Clone, Copy)]
@@ -158,10 +158,8 @@ impl<'a> Registration<'a> {
     fn schedule(self, claim: Claim, from: Timestamp) -> Schedule {
         let Self { job, check: Check { line, .. }, timetable: Timetable { calendar, limits }, .. } = self;
         let mut due = self.before_move(self.due(claim));
-        // A host whose clock is behind must not make the job overdue for a time before the edit that it has yet to reach.
-        let changed_at =
-            job.schedule().and_then(|stored| stored.earlier.as_ref()).map(|earlier| earlier.until.min(job.now));
-        if !self.is_change && claim.present < due && Some(due) < changed_at {
+        // A host whose clock is far behind makes an earlier time due only when it starts the job for that time.
+        if !self.is_change && job.now.since(claim.present) > MAX_AHEAD && self.check.stage != Stage::Holding {
             due = due.max(job.first_open().unwrap_or_default());
         }
         let from = calendar.first_from(from.max(due)).unwrap_or(due);

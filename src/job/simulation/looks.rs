@@ -28,6 +28,8 @@ const CASES: &[(&str, &str)] = &[
     ("01T03:00; start; succeed; 02T03:05; edit 0 3 * * MON", "settled; removed 02T03:00; due 08T03:00"),
     ("attempts 3; 01T03:00; start; fail; edit 0 4 * * *; look; 01T04:05; restart", "asks; due 01T03:00"),
     ("01T02:00; edit 0 1 * * *; look; clock 01T00:30", "settled; due 02T01:00"),
+    ("01T04:00; lose; restart; look; clock 01T02:00", "settled; due 02T03:00"),
+    ("01T04:00; lose; restart; look; clock 01T02:00; look; 01T05:00; start; fail", "settled; due 01T03:00"),
     ("01T02:59; clock 01T03:01; edit 0 20 * * *", "settled; before the edit 28T20:00; due 01T20:00"),
     // time_is_settled
     ("01T03:00; start; succeed", "settled; due 02T03:00"),
