@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::fault::{self, Fault, Faults, Started};
 use super::{Calendar, Clocks, JobState, Line, Month, Timetable};
-use crate::model::{EventKind, Fence, Forgotten, HostTime, Mark, MarkName, Record, RefusedRun, SkipReason, Timestamp};
+use crate::model::{
+    EventKind, Fence, Forgotten, HostTime, MAX_AHEAD, Mark, MarkName, Record, RefusedRun, SkipReason, Timestamp,
+};
 
 /// The shortest time between two alarms for a job.
 const QUIET: Duration = Duration::from_secs(3600);
@@ -205,7 +207,8 @@ impl Lookout {
 
         let end_of_quiet = sent.at.max(stored.at).after(QUIET);
         // Another host may start the job before the clock or the line of this one says so.
-        let start = if faults.may_fail(sent.time, now.max(clocks.host.reading())) {
+        let is_far_behind = now.since(clocks.host.reading()) > MAX_AHEAD;
+        let start = if is_far_behind || faults.may_fail(sent.time, now.max(clocks.host.reading())) {
             Some(now)
         } else {
             known.due.filter(|due| *due > now)

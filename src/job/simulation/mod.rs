@@ -100,8 +100,12 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         let month = Month::generate(&mut dice);
         assert_eq!(properties::check(&month, &Fleet::live_through(&month, dice)), Ok(()));
     }
-    // Runs die for two times within the quiet hour after an alarm. A third schedule undoes a small move, and then other limits do.
-    for (seed, number) in [(7_104_048, 132), (8_200_002, 408), (8_200_048, 634)] {
+    for (seed, number) in [
+        (7_104_048, 132), // Runs die for two times within the quiet hour after an alarm.
+        (8_200_002, 408), // A third schedule undoes a small move.
+        (8_200_048, 634), // A host with more attempts undoes a small move.
+        (8_200_148, 624), // An ordinary line fails for a time that only a slow clock has yet to reach.
+    ] {
         assert_eq!(live_with_loops(seed, number).fault, None);
     }
 }
