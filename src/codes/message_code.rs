@@ -105,6 +105,7 @@ stable_ids! {
     StoreBack "store-back"
     Stopping "stopping"
     LeftOut "left-out"
+    HeadStart "head-start"
     Dismissed "dismissed"
     StartsAgain "starts-again"
 }

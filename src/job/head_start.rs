@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Check, Clocks, Finding};
-use crate::model::{Fence, HostTime, RefusedRun, SkipReason, Timestamp};
+use crate::model::{Fence, HostTime, RefusedRun, Timestamp};
 
 /// The usual wait.
 const LONGEST: Duration = Duration::from_secs(5);
@@ -30,8 +30,7 @@ pub(super) struct HeadStart {
 impl HeadStart {
     /// Begins the wait for the start that a `finding` allows.
     pub(super) fn begin(check: Check, finding: Finding, passes_turn: bool) -> Self {
-        let has_other_failed = check.job().last_failure().is_some_and(|end| end.info.host != check.line.info.host);
-        let wait = match (has_other_failed, passes_turn) {
+        let wait = match (has_other_failed(check), passes_turn) {
             (false, _) => LONGEST,
             (true, true) => AFTER_PASSED_TURN,
             (true, false) => SHORTEST,
@@ -45,7 +44,7 @@ impl HeadStart {
         }
     }
 
-    /// Returns whether no attempt has followed this wait, and no other host asks for the latest `time`.
+    /// Returns whether no attempt has followed this wait, and no other host asks for the job. `time` is the latest one.
     ///
     /// Another job may have taken a key meanwhile, or the window was too short. After a further wait, that would happen again.
     pub(super) fn was_in_vain(self, check: Check, time: Timestamp) -> bool {
@@ -55,12 +54,11 @@ impl HeadStart {
         {
             return false;
         }
+        // A host that has failed, too, has lost the last time by its own wait. This host then has to go first.
+        let since = if has_other_failed(check) { time } else { self.time };
         let is_of_other_host =
-            |run: &&RefusedRun| run.info.details().is_scheduled && run.info.host != check.line.info.host;
-        // A pause has kept all hosts out, with or without the wait.
-        let still_asks =
-            |run: &RefusedRun| run.at >= time || run.at >= self.time && run.skip_reason() == SkipReason::Paused;
-        !check.record.refused_runs().iter().filter(is_of_other_host).any(still_asks)
+            |run: &RefusedRun| run.info.details().is_scheduled && run.info.host != check.line.info.host;
+        !check.record.refused_runs().iter().any(|run| run.at >= since && is_of_other_host(run))
     }
 
     /// Returns the wait as it stands now, or `None` if the start of this `finding` needs a new wait.
@@ -76,4 +74,9 @@ impl HeadStart {
         // If the job was kept out, all hosts ask anew in the next minute.
         (clocks.host < self.until.next_minute()).then(|| Self { until: self.until.min(clocks.host), ..self })
     }
+}
+
+/// Returns whether the last attempt has failed on another host.
+fn has_other_failed(check: Check) -> bool {
+    check.job().last_failure().is_some_and(|end| end.info.host != check.line.info.host)
 }

@@ -2,7 +2,7 @@
 
 use super::jobs::Job;
 use super::tell;
-use crate::codes::{MessageCode, log_error};
+use crate::codes::{MessageCode, log_error, log_info};
 use crate::job::{Look, Notice};
 use crate::model::Schedule;
 use crate::output::{self, Level};
@@ -26,7 +26,7 @@ pub(super) fn log(job: &Job, look: &Look, stored: Option<&Schedule>) {
         tell(MessageCode::OtherSchedule, &message);
     }
     if look.gives_head_start {
-        log::debug!("'{key}' has failed on this host, so the other hosts go first");
+        log_info!(HeadStart, "'{key}' has failed on this host, so the other hosts go first");
     }
     // No alarm tells of such a time, so `-q` does not hide it.
     let leave_out = |time, why: &str| {

@@ -67,8 +67,13 @@ impl Script {
             ("attempts", count) => self.limits = Limits { attempts: count.parse().ok(), start_within_ms: None },
             ("clock", time) => self.ahead = at(time).micros().cast_signed() - self.store.now.micros().cast_signed(),
             ("other", "asks") => drop(self.store.run(&self.line("other"), 0, DAY, None)),
-            (host @ ("own" | "other"), reason) => {
-                let run = RefusedRun::new(reason, &self.line(host).info, Some(&OwnerInfo::default()));
+            ("other", "fails") => {
+                let Outcome { occurrence, result, .. } = self.store.run(&self.line("other"), 0, DAY, None);
+                let Ending::Started { lease, .. } = result else { panic!("the job does not start") };
+                self.store.record.release(&self.store.now, lease, occurrence.map(|time| run::exit(1, time)));
+            }
+            ("other", "held") => {
+                let run = RefusedRun::new("held", &self.line("other").info, Some(&OwnerInfo::default()));
                 self.store.record.note_refusal(&self.store.now, &run);
             }
             ("alarm", time) => assert!(self.store.record.raise(&MarkName::AlarmFor.at(at(time).micros()))),
