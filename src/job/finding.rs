@@ -67,7 +67,7 @@ impl Finding {
         let starts = job.starts().filter(|_| decision.coverage.starts >= Some(time));
         let success = job.success().filter(|_| decision.coverage.success >= Some(time));
         let attempt = starts.map(|starts| starts.fence).max(success.map(|success| success.end.fence));
-        let count = starts.map_or(0, |starts| starts.count);
+        let count = starts.map_or(0, |starts| starts.count_for(time));
         let is_over = limits.are_used_up(count) || limits.is_closed(time, now.reading());
         let wait = match decision.verdict {
             Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(left),

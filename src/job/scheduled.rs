@@ -12,7 +12,7 @@ use super::{
     missed, warnings,
 };
 use crate::model::{
-    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, Occurrence, Starts, Timestamp,
+    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, MovedStarts, Occurrence, Starts, Timestamp,
 };
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
@@ -213,11 +213,12 @@ impl<'a> ScheduledRun<'a> {
         if is_replaced || self.coverage.starts >= Some(self.occurrence.next) {
             return Some(Cause::LaterAttempt);
         }
-        if starts.count < limit {
+        let count = starts.count_for(self.occurrence.time);
+        if count < limit {
             return None;
         }
         let failure = self.check.job().last_failure();
-        Some(Cause::Exhausted { count: starts.count, failure })
+        Some(Cause::Exhausted { count, failure })
     }
 
     /// Returns the cause if `--start-within` allows no start any more.
@@ -266,7 +267,7 @@ impl<'a> ScheduledRun<'a> {
     /// Returns whether the limits of the other hosts allow another start.
     fn others_may_start(&self) -> bool {
         let limits = self.check.memory.limits.unwrap_or(self.timetable.limits);
-        let count = self.present_starts().map_or(0, |starts| starts.count);
+        let count = self.present_starts().map_or(0, |starts| starts.count_for(self.occurrence.time));
         !limits.are_used_up(count) && !limits.is_closed(self.occurrence.time, self.check.clocks.host.reading())
     }
 
@@ -319,13 +320,11 @@ impl<'a> ScheduledRun<'a> {
             _ => count_from(due),
         };
         let missed_before = job.starts().map_or(0, |starts| starts.missed);
-        // A host that still has the old schedule must not begin to count its attempts anew.
-        let mut between = calendar.neighbours(self.occurrence);
-        between.previous = between.previous.max(self.present_starts().map(|starts| starts.time).unwrap_or_default());
         let starts = Starts {
             time: self.occurrence.time,
-            between: Some(between),
+            between: Some(calendar.neighbours(self.occurrence)),
             count: 0,
+            before_move: self.present_starts().map(|old| MovedStarts { to: self.occurrence.time, count: old.total() }),
             fence: Fence::default(),
             max_run_ms: None,
             programs: None,

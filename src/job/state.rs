@@ -122,7 +122,7 @@ impl<'a> JobState<'a> {
         }
         let is_late = self.now.since(time) > self.grace;
         match self.running_attempt() {
-            Some(holder) => is_late && !self.is_timely_first_attempt(holder, time),
+            Some(holder) => is_late && !self.is_timely_first_attempt(holder),
             None => is_late || self.is_beyond_limits(time),
         }
     }
@@ -135,13 +135,11 @@ impl<'a> JobState<'a> {
         schedule.limits.are_used_up(count) || schedule.limits.is_closed(time, self.now)
     }
 
-    /// Returns whether a holder is the first attempt since the job was `due`, and is within its `--max-run`.
-    fn is_timely_first_attempt(self, holder: &Holder, due: Timestamp) -> bool {
+    /// Returns whether a holder is the first attempt since the job was due, and is within its `--max-run`.
+    fn is_timely_first_attempt(self, holder: &Holder) -> bool {
         let Some(starts) = self.starts().filter(|starts| starts.fence == holder.fence) else { return false };
         let Some(max_run) = starts.max_run_ms.map(Duration::from_millis) else { return false };
-        // A moved time counts its attempts anew.
-        let has_failed = self.last_failure().is_some_and(|end| end.at >= due);
-        starts.count == 1 && starts.passed_over == 0 && !has_failed && self.now.since(holder.granted_at) <= max_run
+        starts.total() == 1 && starts.passed_over == 0 && self.now.since(holder.granted_at) <= max_run
     }
 
     /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.

@@ -128,7 +128,6 @@ pub(crate) struct Occurrence {
 /// A scheduled time between the two next to it. It tells which runs of another schedule count for that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Neighbours {
-    /// The time before it in its schedule, or the time of another schedule that has had the attempts before it.
     pub(crate) previous: Timestamp,
     #[serde(flatten)]
     pub(crate) occurrence: Occurrence,

@@ -98,9 +98,9 @@ impl<'a> Past<'a> {
             && twice < self.times(self.stint(attempt.stint)).next(attempt.time).since(attempt.time)
     }
 
-    /// Returns the number of an attempt. Attempts for a later time count, too, because an edit may have moved that time back.
+    /// Returns the number of an attempt. It counts from the first attempt for its time, or for a time that an edit has moved back.
     pub(super) fn used_attempts(self, attempt: &Attempt) -> usize {
-        self.attempts_until(attempt.held.start).iter().filter(|other| other.time >= attempt.time).count()
+        self.attempts_until(attempt.held.start).iter().skip_while(|other| other.time < attempt.time).count()
     }
 
     /// Returns whether the store is up and keeps its data throughout a `span`, and only attempts hold the key.
