@@ -18,7 +18,8 @@ pub(super) struct OpenTimes {
     tried: Option<Timestamp>,
     /// The earlier schedule, and the span in which the job has missed its times.
     old: Option<(Calendar, Range<Timestamp>)>,
-    /// The last time that was due under an earlier schedule, and the time to which the change has moved it. They count as one.
+    /// The last time that was due under an earlier schedule, and the time to which the change has moved it. They count as one,
+    /// unless the moved time has had an attempt.
     last_old: Timestamp,
     moved_to: Timestamp,
     /// The calendar of the times from `new_since` on.
@@ -43,7 +44,7 @@ impl OpenTimes {
         Self {
             first: old.as_ref().map_or(due, |(_, span)| span.start.min(due)),
             due,
-            tried: job.open_starts().map(|starts| starts.time).filter(|time| *time > moved_to),
+            tried: job.open_starts().map(|starts| starts.time).filter(|time| *time > last_old.time),
             old,
             last_old: last_old.time,
             moved_to,
