@@ -274,11 +274,11 @@ fn successors<'a>(past: Past<'a>, failure: &Attempt, span: &Range<Timestamp>) ->
     let time = failure.time;
     let runs = past.attempts_until(failure.held.start);
     past.loops().filter(move |stint| {
-        // Each loop judges by its own schedule which runs count for a time.
-        let is_done = runs.iter().any(|run| run.is_success && past.counts_for(run, past.times(stint), time));
+        // Each loop judges by its own schedule which success counts for a time.
+        let is_done = |run: &Attempt| run.is_success && past.counts_for(run, past.times(stint), time);
         past.used_attempts(failure) < attempts(stint)
-            && !is_done
             && past.may_start(stint, time, span)
+            && !runs.iter().any(is_done)
             && !past.has_lost(stint, time, span.end)
             && (stint.loaded_at < time || past.is_stored(stint, time, span.end))
     })
