@@ -165,7 +165,12 @@ impl<'a> Faults<'a> {
         let since = since.just_after();
         let failure = self.last_failure.filter(|end| end.at >= time);
         let mut fault = Fault { time, reason, since, failure, ended: None };
-        let starts = self.job.open_starts().filter(|starts| self.due <= time && time < starts.time);
+        // After a move to an earlier time, the last start may be a retry for that time.
+        let is_retried = self
+            .ends
+            .last()
+            .is_some_and(|end| end.time == time && Some(end.event.fence) == self.job.last_started_fence());
+        let starts = self.job.open_starts().filter(|starts| self.due <= time && time < starts.time && !is_retried);
         match (starts.map(|starts| starts.was_overdue), failure) {
             // Only the last start has its number in the record. It also tells whether the job was overdue before.
             (Some(true), Some(end)) if end.at < since => (fault.since, fault.reason) = (end.at, Reason::Attempts),

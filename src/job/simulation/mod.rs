@@ -94,8 +94,8 @@ fn assert_no_faults(faults: &[String]) {
 
 #[test]
 fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
-    // An edit comes between a hiccup and its retry. A run of the new schedule fits the old one by chance.
-    for (seed, number) in [(7_104_050, 749), (7_104_139, 23)] {
+    // An edit comes between a hiccup and its retry. A run of the new schedule fits the old one by chance. A moved time fails, too.
+    for (seed, number) in [(7_104_050, 749), (7_104_139, 23), (9_300_013, 75)] {
         let mut dice = Dice::new(seed, number);
         let month = Month::generate(&mut dice);
         assert_eq!(properties::check(&month, &Fleet::live_through(&month, dice)), Ok(()));
@@ -105,6 +105,7 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         (8_200_002, 408), // A third schedule undoes a small move.
         (8_200_048, 634), // A host with more attempts undoes a small move.
         (8_200_148, 624), // An ordinary line fails for a time that only a slow clock has yet to reach.
+        (9_300_036, 762), // An overdue job gets a retry for a time that an edit has moved back.
     ] {
         assert_eq!(live_with_loops(seed, number).fault, None);
     }
