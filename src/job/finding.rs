@@ -13,9 +13,6 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The shortest time between two looks at an attempt of another host. It is well within a [`HeadStart`].
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How soon after a scheduled time all hosts that are up have tried to start the job.
-const USUAL_START: Duration = Duration::from_secs(10 * 60);
-
 /// What a look or a run has found out about a scheduled time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
@@ -67,11 +64,16 @@ impl Finding {
         let starts = job.starts().filter(|_| decision.coverage.starts >= Some(time));
         let success = job.success().filter(|_| decision.coverage.success >= Some(time));
         let attempt = starts.map(|starts| starts.fence).max(success.map(|success| success.end.fence));
-        let count = starts.map_or(0, |starts| starts.count_for(time));
+        let count = starts.map_or(0, |starts| starts.count);
         let is_over = limits.are_used_up(count) || limits.is_closed(time, now.reading());
         let wait = match decision.verdict {
             Verdict::Skipped(Cause::JustFailed { left, .. }) => Some(left),
-            _ if may_reopen(check, decision, time, limits) => Some(interval_during_attempt(check)),
+            // The run of a host with another schedule may replace the success that has only moved to this time.
+            Verdict::Skipped(Cause::Done { success, .. })
+                if success.occurrence.time < time && job.running_attempt().is_some() =>
+            {
+                Some(interval_during_attempt(check))
+            }
             Verdict::Skipped(_) => None,
             _ if is_over => None,
             _ => Some(interval(check, time, attempt)),
@@ -113,26 +115,6 @@ impl Finding {
     /// Returns the finding of a run that has failed `now`. The record tells whether there will be another attempt.
     pub(crate) const fn failed(self, now: HostTime) -> Self {
         Self { next_look: Some(now), ..self }
-    }
-}
-
-/// Returns whether only the run for an earlier time has settled this `time`, and a host with another line may undo that move.
-fn may_reopen(check: Check, decision: &Decision, time: Timestamp, limits: Limits) -> bool {
-    let job = check.job();
-    if limits.is_closed(time, check.clocks.host.reading()) {
-        return false;
-    }
-    match decision.verdict {
-        // Its success replaces the one that has moved.
-        Verdict::Skipped(Cause::Done { success, .. }) => {
-            success.occurrence.time < time && job.running_attempt().is_some()
-        }
-        // It may allow more attempts, and count them anew for this time.
-        Verdict::Skipped(Cause::Exhausted { .. }) => {
-            job.starts().is_some_and(|starts| starts.time < time)
-                && !check.clocks.host.has_reached(time.after(USUAL_START))
-        }
-        _ => false,
     }
 }
 

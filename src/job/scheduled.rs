@@ -12,7 +12,7 @@ use super::{
     missed, warnings,
 };
 use crate::model::{
-    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, MovedStarts, Occurrence, Starts, Timestamp,
+    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, Occurrence, Starts, Timestamp,
 };
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
@@ -213,12 +213,11 @@ impl<'a> ScheduledRun<'a> {
         if is_replaced || self.coverage.starts >= Some(self.occurrence.next) {
             return Some(Cause::LaterAttempt);
         }
-        let count = starts.count_for(self.occurrence.time);
-        if count < limit {
+        if starts.count < limit {
             return None;
         }
         let failure = self.check.job().last_failure();
-        Some(Cause::Exhausted { count, failure })
+        Some(Cause::Exhausted { count: starts.count, failure })
     }
 
     /// Returns the cause if `--start-within` allows no start any more.
@@ -267,7 +266,7 @@ impl<'a> ScheduledRun<'a> {
     /// Returns whether the limits of the other hosts allow another start.
     fn others_may_start(&self) -> bool {
         let limits = self.check.memory.limits.unwrap_or(self.timetable.limits);
-        let count = self.present_starts().map_or(0, |starts| starts.count_for(self.occurrence.time));
+        let count = self.present_starts().map_or(0, |starts| starts.count);
         !limits.are_used_up(count) && !limits.is_closed(self.occurrence.time, self.check.clocks.host.reading())
     }
 
@@ -283,8 +282,7 @@ impl<'a> ScheduledRun<'a> {
     fn start(&self) -> Start {
         let Check { line, memory, .. } = self.check;
         let job = self.check.job();
-        // A moved time gets all attempts, unless the old time has used them up.
-        let mut start = match self.present_starts().filter(|starts| starts.time >= self.occurrence.time) {
+        let mut start = match self.present_starts() {
             Some(starts) => Start {
                 starts: Starts { missed_times: missed::counted(job), ..starts.clone() },
                 passes_over: None,
@@ -324,7 +322,6 @@ impl<'a> ScheduledRun<'a> {
             time: self.occurrence.time,
             between: Some(calendar.neighbours(self.occurrence)),
             count: 0,
-            before_move: self.present_starts().map(|old| MovedStarts { to: self.occurrence.time, count: old.total() }),
             fence: Fence::default(),
             max_run_ms: None,
             programs: None,

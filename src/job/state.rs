@@ -139,7 +139,7 @@ impl<'a> JobState<'a> {
     fn is_timely_first_attempt(self, holder: &Holder) -> bool {
         let Some(starts) = self.starts().filter(|starts| starts.fence == holder.fence) else { return false };
         let Some(max_run) = starts.max_run_ms.map(Duration::from_millis) else { return false };
-        starts.total() == 1 && starts.passed_over == 0 && self.now.since(holder.granted_at) <= max_run
+        starts.count == 1 && starts.passed_over == 0 && self.now.since(holder.granted_at) <= max_run
     }
 
     /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.

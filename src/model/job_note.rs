@@ -18,9 +18,6 @@ pub struct Starts {
     pub(crate) between: Option<Neighbours>,
     /// The number of starts for that time.
     pub(crate) count: u32,
-    /// The failed starts for an earlier time, if a change of the schedule has moved it to that time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) before_move: Option<MovedStarts>,
     /// The fence of the last start.
     pub(crate) fence: Fence,
     /// The `--max-run` of the last start, in milliseconds.
@@ -41,14 +38,6 @@ pub struct Starts {
     pub(crate) was_overdue: bool,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
-}
-
-/// The starts for a time before it was moved.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct MovedStarts {
-    /// The new time. Older versions keep this value when they start the job for a further time.
-    pub(crate) to: Timestamp,
-    pub(crate) count: u32,
 }
 
 /// The numbers of the scheduled times that runs have passed over. Version 0.4.0 keeps them, and adds none.
@@ -72,17 +61,6 @@ pub enum JobNote {
 }
 
 impl Starts {
-    /// Returns the number of starts that count for a scheduled `time`. Those before a move count only for an earlier time.
-    pub(crate) fn count_for(&self, time: Timestamp) -> u32 {
-        if time < self.time { self.total() } else { self.count }
-    }
-
-    /// Returns the number of starts before and after a move.
-    pub(crate) fn total(&self) -> u32 {
-        let moved = self.before_move.filter(|moved| moved.to == self.time);
-        self.count.saturating_add(moved.map_or(0, |moved| moved.count))
-    }
-
     /// Returns the scheduled time between its neighbours, or `None` if version 0.4.0 has stored the time.
     pub(crate) fn neighbours(&self) -> Option<Neighbours> {
         // That version keeps the field of an earlier time.

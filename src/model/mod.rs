@@ -51,7 +51,7 @@ pub use self::history::{CommandExit, Event, EventKind};
 pub(crate) use self::host_time::HostTime;
 pub(crate) use self::id::hex;
 pub use self::id::{Fence, InvalidLeaseId, LeaseId, LevelId};
-pub(crate) use self::job_note::{JobNote, MissedTimes, MovedStarts, Starts};
+pub(crate) use self::job_note::{JobNote, MissedTimes, Starts};
 pub use self::key::{Key, KeyError};
 pub use self::lazy::Lazy;
 pub use self::lock::MAX_CLOCK_SKEW;

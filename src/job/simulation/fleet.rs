@@ -206,7 +206,14 @@ impl<'a> Fleet<'a> {
         let own_time = self.store.now.moved(host.ahead);
         let times = if own_time >= host.change { &self.month.new.times } else { &self.month.old.times };
         let is_in_hiccup = times.iter().any(|time| *time <= own_time && own_time.since(*time) < self.month.hiccup);
-        if is_in_hiccup || host.is_broken {
+        // A calm month has one hiccup for each run. An edit can move its retry to the beginning of a further one.
+        let has_had_hiccup = self.month.is_calm
+            && self
+                .log
+                .attempts
+                .last()
+                .is_some_and(|last| last.succeeded.is_none() && own_time.since(last.started) > MINUTE);
+        if is_in_hiccup && !has_had_hiccup || host.is_broken {
             return (AT_ONCE, Some(1));
         }
         if self.month.is_calm {

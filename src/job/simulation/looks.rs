@@ -119,24 +119,6 @@ fn after_any_number_of_edits_during_a_run_the_job_is_due_by_the_last_one() {
 }
 
 #[test]
-fn a_moved_time_gets_all_attempts_and_the_old_time_only_the_rest() {
-    for (limit, is_left) in [(2, false), (3, true)] {
-        let mut script = Script::play(&format!(
-            "attempts {limit}; 01T03:00; start; fail; edit 0 4 * * *; look; 01T04:00; look; 01T04:00:05; start; fail"
-        ));
-        assert_eq!(script.job().attempts(), 1);
-        for step in ["01T04:02", "edit 0 3 * * *", "look", "01T04:02:05"] {
-            script.step(step);
-        }
-        assert_eq!(script.try_to_start(), is_left, "with {limit} attempts");
-        if is_left {
-            script.step("succeed");
-            assert!(script.job().open_starts().is_none());
-        }
-    }
-}
-
-#[test]
 fn a_schedule_that_was_decided_just_before_a_start_of_another_host_repeats_no_run() {
     let late_write = Script::play("01T03:00; edit 0 4 * * *").look().schedule.expect("it is new");
     let mut script = Script::play("01T03:00; start; succeed; edit 0 4 * * *; 01T04:00");

@@ -98,9 +98,21 @@ impl<'a> Past<'a> {
             && twice < self.times(self.stint(attempt.stint)).next(attempt.time).since(attempt.time)
     }
 
-    /// Returns the number of an attempt. It counts from the first attempt for its time, or for a time that an edit has moved back.
+    /// Returns the number of an attempt. Attempts for a time that an edit has moved count, too.
     pub(super) fn used_attempts(self, attempt: &Attempt) -> usize {
-        self.attempts_until(attempt.held.start).iter().skip_while(|other| other.time < attempt.time).count()
+        let times = self.times(self.stint(attempt.stint));
+        self.attempts_until(attempt.held.start)
+            .iter()
+            .filter(|other| self.counts_for(other, times, attempt.time))
+            .count()
+    }
+
+    /// Returns the last of these attempts that is no retry. A retry under another schedule still belongs to its first attempt.
+    fn last_first_attempt(self, attempts: &[Attempt]) -> Option<&Attempt> {
+        attempts.iter().reduce(|first, next| {
+            let is_retry = !first.is_success && self.counts_for(first, self.times(self.stint(next.stint)), next.time);
+            if is_retry { first } else { next }
+        })
     }
 
     /// Returns whether the store is up and keeps its data throughout a `span`, and only attempts hold the key.
@@ -190,8 +202,7 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
         let moment = minute.moved(-stint.ahead);
         let span = moment..moment.after(PROMPT);
         let attempts = past.attempts_until(span.end);
-        let last_runs =
-            [attempts.iter().max_by_key(|attempt| attempt.time), attempts.iter().rfind(|attempt| attempt.is_success)];
+        let last_runs = [past.last_first_attempt(attempts), attempts.iter().rfind(|attempt| attempt.is_success)];
         if last_runs.into_iter().flatten().any(|attempt| past.counts_for(attempt, times, time))
             || past.has_lost(stint, time, span.end)
         {
@@ -274,11 +285,11 @@ fn successors<'a>(past: Past<'a>, failure: &Attempt, span: &Range<Timestamp>) ->
     let time = failure.time;
     let runs = past.attempts_until(failure.held.start);
     past.loops().filter(move |stint| {
-        // Each loop judges by its own schedule which success counts for a time.
-        let is_done = |run: &Attempt| run.is_success && past.counts_for(run, past.times(stint), time);
-        past.used_attempts(failure) < attempts(stint)
-            && past.may_start(stint, time, span)
-            && !runs.iter().any(is_done)
+        // Each loop judges by its own schedule which runs count for a time.
+        let mut counted = runs.iter().filter(|run| past.counts_for(run, past.times(stint), time));
+        past.may_start(stint, time, span)
+            && counted.clone().count() < attempts(stint)
+            && counted.all(|run| !run.is_success)
             && !past.has_lost(stint, time, span.end)
             && (stint.loaded_at < time || past.is_stored(stint, time, span.end))
     })

@@ -103,7 +103,6 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
     for (seed, number) in [
         (7_104_048, 132), // Runs die for two times within the quiet hour after an alarm.
         (8_200_002, 408), // A third schedule undoes a small move.
-        (8_200_048, 634), // A host with more attempts undoes a small move.
         (8_200_148, 624), // An ordinary line fails for a time that only a slow clock has yet to reach.
         (9_300_036, 762), // An overdue job gets a retry for a time that an edit has moved back.
     ] {
