@@ -48,6 +48,10 @@ impl HeadStart {
     ///
     /// Another job may have taken a key meanwhile, or the window was too short. After a further wait, that would happen again.
     pub(super) fn was_in_vain(self, check: Check, time: Timestamp) -> bool {
+        // The clock was set back.
+        if time < self.time {
+            return false;
+        }
         if let Some(starts) = check.job().starts()
             && starts.time >= self.time
             && Some(starts.fence) != self.attempt

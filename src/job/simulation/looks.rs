@@ -51,6 +51,10 @@ const CASES: &[(&str, &str)] = &[
     ("01T03:00; start; fail; 02T03:00; look; other held; 03T03:00", "looks at 03T03:00:05; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; other fails; 03T03:00; look; other held; 04T03:00", "asks; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:00; look; 02T03:00:05; start; fail; 03T03:00", "looks at 03T03:00:05; due 01T03:00"),
+    (
+        "attempts 2; 01T03:00; start; fail; 02T02:58; clock 02T03:00; look; clock 02T02:58",
+        "looks at 02T02:58:05; due 01T03:00",
+    ),
     ("01T03:00; start; fail; 02T03:09:56", "asks; due 01T03:00"),
     ("01T03:00; start; fail; edit 0 20 * * *; look; 01T20:00", "looks at 01T20:00:05; due 01T03:00"),
     ("01T03:00; start; fail; 02T03:09:56; start; succeed; 03T03:00", "asks; due 03T03:00"),
