@@ -175,7 +175,7 @@ impl<'a> Registration<'a> {
             at: job.now,
             host: line.info.host.clone(),
             by_hand_at: is_by_hand.then_some(job.now),
-            earlier: self.earlier(due, claim.first.min(claim.present)),
+            earlier: self.earlier(due, claim.first.min(claim.present).min(job.now)),
             limits: *limits,
             unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
         };
