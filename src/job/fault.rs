@@ -152,10 +152,6 @@ impl<'a> Faults<'a> {
     }
 
     fn fault(&self, time: Timestamp) -> Option<Fault<'a>> {
-        // A retry at a moved time keeps the old time in the record.
-        if self.running.is_some_and(|(running, _)| running < time) {
-            return None;
-        }
         let excuse = self.end_of_excuse(time);
         let end_of_grace = excuse.unwrap_or(time).after(self.grace);
         if let Some((_, stopped)) = self.running.filter(|(running, _)| *running == time) {

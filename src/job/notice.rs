@@ -59,10 +59,7 @@ impl Situation<'_> {
             && coverage.starts > coverage.success
             && (self.timetable.limits.are_used_up(starts.count) || self.job.is_dismissed(starts.time))
         {
-            let to = coverage.starts?;
-            // A retry at the moved time keeps the old time in the record.
-            let was_retried = starts.count > 1 && self.check.clocks.host.has_reached(to);
-            return Some(Move { from: if was_retried { to } else { starts.time }, to });
+            return Some(Move { from: starts.time, to: coverage.starts? });
         }
         Some(Move { from: self.job.success()?.occurrence.time, to: coverage.success? })
     }

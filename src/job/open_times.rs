@@ -6,7 +6,6 @@ use std::iter;
 use std::ops::Range;
 
 use super::backlog::Backlog;
-use super::change::Coverage;
 use super::{Calendar, JobState};
 use crate::model::{EarlierSchedule, Occurrence, Starts, Timestamp};
 
@@ -19,11 +18,10 @@ pub(super) struct OpenTimes {
     tried: Option<Timestamp>,
     /// The earlier schedule, and the span in which the job has missed its times.
     old: Option<(Calendar, Range<Timestamp>)>,
-    /// The last time that was due under an earlier schedule, and the time to which the change has moved it. They count as one.
+    /// The last time that was due under an earlier schedule, and the time to which the change has moved it. They count as one,
+    /// unless the moved time has had an attempt.
     last_old: Timestamp,
     moved_to: Timestamp,
-    /// A moved time that counts by itself, because the job has had an attempt since the change.
-    retried: Option<Timestamp>,
     /// The calendar of the times from `new_since` on.
     calendar: Calendar,
     new_since: Timestamp,
@@ -46,11 +44,10 @@ impl OpenTimes {
         Self {
             first: old.as_ref().map_or(due, |(_, span)| span.start.min(due)),
             due,
-            tried: job.open_starts().map(|starts| starts.time).filter(|time| *time > moved_to),
+            tried: job.open_starts().map(|starts| starts.time).filter(|time| *time > last_old.time),
             old,
             last_old: last_old.time,
             moved_to,
-            retried: earlier.and_then(|earlier| retried_time(job, &calendar, earlier, moved_to)),
             calendar,
             new_since: moved_to.just_after().max(from),
         }
@@ -71,22 +68,14 @@ impl OpenTimes {
         let old =
             self.old.as_ref().and_then(|(calendar, old)| calendar.times_in(span.start.max(old.start)..old.end).next());
         let new = self.calendar.times_in(span.start.max(self.new_since)..span.end).next();
-        [Some(self.due), self.tried, self.retried, old, new]
-            .into_iter()
-            .flatten()
-            .filter(|time| span.contains(time))
-            .min()
+        [Some(self.due), self.tried, old, new].into_iter().flatten().filter(|time| span.contains(time)).min()
     }
 
     /// Returns the latest time that is not after `now`. If the job is not due yet, returns when it will be.
     pub(super) fn latest(&self, now: Timestamp) -> Timestamp {
         let old = self.old.as_ref().map(|(_, span)| span.end.just_before());
         let new = self.calendar.occurrence_at(now).map(|latest| latest.time).filter(|time| *time >= self.new_since);
-        [self.tried, self.retried, old, new]
-            .into_iter()
-            .flatten()
-            .filter(|time| *time <= now)
-            .fold(self.last_old, Timestamp::max)
+        [self.tried, old, new].into_iter().flatten().filter(|time| *time <= now).fold(self.last_old, Timestamp::max)
     }
 
     /// Returns the end of the times that a run for the scheduled `time` passes over. It does not pass over its own old time.
@@ -106,21 +95,6 @@ pub(super) fn missed_under(job: JobState, earlier: &EarlierSchedule) -> Option<(
     let settled = success.map(|run| calendar.counts_for(run)).unwrap_or_default();
     let first = calendar.times_in(earlier.first.max(settled.just_after())..last.just_after()).next()?;
     Some((calendar, first..last.just_after()))
-}
-
-/// Returns the time to which the change has moved the last open time, if an attempt has ended since that change.
-fn retried_time(
-    job: JobState,
-    calendar: &Calendar,
-    earlier: &EarlierSchedule,
-    moved_to: Timestamp,
-) -> Option<Timestamp> {
-    if job.last_end()?.began() < job.schedule()?.at {
-        return None;
-    }
-    let of_attempt = job.open_starts().and_then(|_| Coverage::of(job, calendar).starts);
-    let time = moved_to.max(of_attempt.unwrap_or_default());
-    (earlier.until <= time).then_some(time)
 }
 
 /// Returns the time after `due` in the schedule of that time, as far as the starts tell.

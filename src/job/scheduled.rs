@@ -282,7 +282,7 @@ impl<'a> ScheduledRun<'a> {
     fn start(&self) -> Start {
         let Check { line, memory, .. } = self.check;
         let job = self.check.job();
-        let mut start = match self.present_starts() {
+        let mut start = match self.present_starts().filter(|starts| starts.time >= self.occurrence.time) {
             Some(starts) => Start {
                 starts: Starts { missed_times: missed::counted(job), ..starts.clone() },
                 passes_over: None,
@@ -321,7 +321,8 @@ impl<'a> ScheduledRun<'a> {
         let starts = Starts {
             time: self.occurrence.time,
             between: Some(calendar.neighbours(self.occurrence)),
-            count: 0,
+            // The attempts for a time that has moved here are used.
+            count: self.present_starts().map_or(0, |starts| starts.count),
             fence: Fence::default(),
             max_run_ms: None,
             programs: None,

@@ -100,18 +100,16 @@ impl<'a> Past<'a> {
 
     /// Returns the number of an attempt. Attempts for a time that an edit has moved count, too.
     pub(super) fn used_attempts(self, attempt: &Attempt) -> usize {
-        let times = self.times(self.stint(attempt.stint));
-        self.attempts_until(attempt.held.start)
-            .iter()
-            .filter(|other| self.counts_for(other, times, attempt.time))
-            .count()
+        self.last_series(self.attempts_until(attempt.held.start)).map_or(0, |(_, count)| count)
     }
 
-    /// Returns the last of these attempts that is no retry. A retry under another schedule still belongs to its first attempt.
-    fn last_first_attempt(self, attempts: &[Attempt]) -> Option<&Attempt> {
-        attempts.iter().reduce(|first, next| {
-            let is_retry = !first.is_success && self.counts_for(first, self.times(self.stint(next.stint)), next.time);
-            if is_retry { first } else { next }
+    /// Returns the attempt for the latest time among the last first attempt and its retries, and their number.
+    fn last_series(self, attempts: &[Attempt]) -> Option<(&Attempt, usize)> {
+        attempts.iter().map(|attempt| (attempt, 1)).reduce(|(latest, count), (next, _)| {
+            if latest.is_success || !self.counts_for(latest, self.times(self.stint(next.stint)), next.time) {
+                return (next, 1);
+            }
+            (if next.time > latest.time { next } else { latest }, count + 1)
         })
     }
 
@@ -202,7 +200,8 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
         let moment = minute.moved(-stint.ahead);
         let span = moment..moment.after(PROMPT);
         let attempts = past.attempts_until(span.end);
-        let last_runs = [past.last_first_attempt(attempts), attempts.iter().rfind(|attempt| attempt.is_success)];
+        let last_runs =
+            [past.last_series(attempts).map(|(latest, _)| latest), attempts.iter().rfind(|attempt| attempt.is_success)];
         if last_runs.into_iter().flatten().any(|attempt| past.counts_for(attempt, times, time))
             || past.has_lost(stint, time, span.end)
         {
@@ -285,11 +284,11 @@ fn successors<'a>(past: Past<'a>, failure: &Attempt, span: &Range<Timestamp>) ->
     let time = failure.time;
     let runs = past.attempts_until(failure.held.start);
     past.loops().filter(move |stint| {
-        // Each loop judges by its own schedule which runs count for a time.
-        let mut counted = runs.iter().filter(|run| past.counts_for(run, past.times(stint), time));
+        // Each loop judges by its own schedule which success counts for a time.
+        let is_done = |run: &Attempt| run.is_success && past.counts_for(run, past.times(stint), time);
         past.may_start(stint, time, span)
-            && counted.clone().count() < attempts(stint)
-            && counted.all(|run| !run.is_success)
+            && past.used_attempts(failure) < attempts(stint)
+            && !runs.iter().any(is_done)
             && !past.has_lost(stint, time, span.end)
             && (stint.loaded_at < time || past.is_stored(stint, time, span.end))
     })

@@ -101,11 +101,12 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         assert_eq!(properties::check(&month, &Fleet::live_through(&month, dice)), Ok(()));
     }
     for (seed, number) in [
-        (7_104_048, 132), // Runs die for two times within the quiet hour after an alarm.
-        (8_200_002, 408), // A third schedule undoes a small move.
-        (8_200_148, 624), // An ordinary line fails for a time that only a slow clock has yet to reach.
-        (9_300_036, 762), // An overdue job gets a retry for a time that an edit has moved back.
-        (9_300_119, 228), // An edit moves a failed time to a moment that only a fast clock has reached.
+        (7_104_048, 132),  // Runs die for two times within the quiet hour after an alarm.
+        (8_200_002, 408),  // A third schedule undoes a small move.
+        (8_200_148, 624),  // An ordinary line fails for a time that only a slow clock has yet to reach.
+        (9_300_036, 762),  // An overdue job gets a retry for a time that an edit has moved back.
+        (9_300_119, 228),  // An edit moves a failed time to a moment that only a fast clock has reached.
+        (10_400_017, 413), // A retry at a moved time counts for a host that has both times.
     ] {
         assert_eq!(live_with_loops(seed, number).fault, None);
     }
