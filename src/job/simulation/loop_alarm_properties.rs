@@ -104,7 +104,12 @@ fn false_alarm(past: Past) -> Option<Timestamp> {
         let own: Vec<_> = runs.iter().filter(|run| run.time == alarm.time).collect();
         match own.last() {
             Some(run) if run.held.end > alarm.at => age < past.month.grace,
-            Some(run) => run.is_success || !is_late && past.used_attempts(run) < fewest_attempts,
+            Some(run) => {
+                // A host with another schedule may have made the last retries.
+                let series = past.last_series(runs).filter(|(latest, _)| latest.time == run.time);
+                let used = series.map_or_else(|| past.used_attempts(run), |(_, count)| count);
+                run.is_success || !is_late && used < fewest_attempts
+            }
             None => {
                 // The record does not tell for long for which time a run was that has died.
                 let is_during = |run: &Attempt| {

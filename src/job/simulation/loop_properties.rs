@@ -104,7 +104,7 @@ impl<'a> Past<'a> {
     }
 
     /// Returns the attempt for the latest time among the last first attempt and its retries, and their number.
-    fn last_series(self, attempts: &[Attempt]) -> Option<(&Attempt, usize)> {
+    pub(super) fn last_series(self, attempts: &[Attempt]) -> Option<(&Attempt, usize)> {
         attempts.iter().map(|attempt| (attempt, 1)).reduce(|(latest, count), (next, _)| {
             if latest.is_success || !self.counts_for(latest, self.times(self.stint(next.stint)), next.time) {
                 return (next, 1);

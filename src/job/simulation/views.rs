@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::iter;
 
-use super::fleet::Log;
+use super::fleet::{Attempt, Log};
 use super::month::Month;
 use super::properties::{has_success, needed_times};
 use super::times::{HOUR, MAX_SKEW};
@@ -39,7 +39,9 @@ fn surely_missed(month: &Month, log: &Log) -> BTreeSet<Timestamp> {
     let transition = month.transition();
     let attempts = || log.attempts.iter();
     let last_old = attempts().rfind(|attempt| attempt.started < transition.start).map(|attempt| attempt.time);
-    let first_new = attempts().find(|attempt| attempt.started > transition.end).map(|attempt| attempt.time);
+    // The first attempt after the change may be a retry, for a time that the change has moved back.
+    let is_new = |attempt: &&Attempt| attempt.started > transition.end && Some(attempt.time) >= last_old;
+    let first_new = attempts().find(is_new).map(|attempt| attempt.time);
     let change = last_old.unwrap_or_default()..=first_new.unwrap_or(month.span.end);
     needed_times(month, log)
         .into_iter()
