@@ -142,7 +142,9 @@ impl Agenda {
     pub(crate) fn learn(&mut self, finding: Finding, Timetable { calendar, limits }: &Timetable, now: HostTime) {
         let time = finding.occurrence.time;
         self.next_look(calendar, now);
-        self.forget_future(finding.store_time);
+        if let Some(store_time) = finding.store_time {
+            self.forget_future(store_time);
+        }
         let attempt = finding.attempt.map(|fence| Seen { time, is_lost: false, fence });
         self.seen = self.seen.max(attempt).max(finding.lost);
         self.lost = finding.lost.or(self.lost);

@@ -23,7 +23,8 @@ pub(crate) struct Finding {
     pub(super) next_look: Option<HostTime>,
     /// The limits of the line, if they have settled the time.
     pub(super) settled_by: Option<Limits>,
-    pub(super) store_time: Timestamp,
+    /// The time of the store. The finding of an attempt has none, because it may arrive hours later.
+    pub(super) store_time: Option<Timestamp>,
     /// What the record should have had, and has lost.
     pub(super) lost: Option<Seen>,
     pub(super) head_start: Option<HeadStart>,
@@ -47,7 +48,7 @@ impl Finding {
             attempt: None,
             next_look: None,
             settled_by: None,
-            store_time,
+            store_time: Some(store_time),
             lost: None,
             head_start: None,
             left_out: None,
@@ -109,7 +110,7 @@ impl Finding {
 
     /// Returns the finding of a run that has recorded an attempt with this `fence`. It holds unless the attempt fails.
     pub(crate) const fn started(self, fence: Fence) -> Self {
-        Self { attempt: Some(fence), next_look: None, ..self }
+        Self { attempt: Some(fence), next_look: None, store_time: None, ..self }
     }
 
     /// Returns the finding of a run that has failed `now`. The record tells whether there will be another attempt.

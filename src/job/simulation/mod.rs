@@ -107,6 +107,7 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         (9_300_036, 762),  // An overdue job gets a retry for a time that an edit has moved back.
         (9_300_119, 228),  // An edit moves a failed time to a moment that only a fast clock has reached.
         (10_400_017, 413), // A retry at a moved time counts for a host that has both times.
+        (11_500_078, 69),  // A run ends after a later one, which a fast clock has started and the store then loses.
     ] {
         assert_eq!(live_with_loops(seed, number).fault, None);
     }
