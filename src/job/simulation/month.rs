@@ -71,7 +71,7 @@ impl Month {
             hosts[0].change = hosts[1].change;
             hosts[0].tick = hosts.iter().map(|host| host.tick).max().unwrap_or_default();
         }
-        Self { old, new, span, limits, hosts, pauses, is_calm, hiccup }
+        Self { span, old, new, limits, hosts, pauses, is_calm, hiccup }
     }
 
     /// Returns the times at which the first and the last host get the new schedule.
