@@ -74,9 +74,11 @@ impl GroupSignals {
         signals.find(|signal| END_REQUESTS.contains(signal) && !sys::is_ignored(*signal))
     }
 
-    /// Waits for [`COPY_TIMEOUT`]. Returns whether this process has received the signal by then.
-    pub(super) fn await_copy(&mut self, signal: Signal) -> bool {
-        self.await_signal(|signals| signals.take_copy(signal))
+    /// Waits until [`COPY_TIMEOUT`] after dlock has `received` a signal. Returns whether this process has it by then.
+    ///
+    /// The waits for several signals overlap. Otherwise a stream of them would delay the stop of the command without a limit.
+    pub(super) fn await_copy(&mut self, signal: Signal, received: BootInstant) -> bool {
+        self.await_signal(received, |signals| signals.take_copy(signal))
     }
 
     /// Returns when this process last received SIGTERM.
@@ -86,7 +88,7 @@ impl GroupSignals {
 
     /// Returns when this process has received SIGTERM, if that is after `earliest`. Waits for [`COPY_TIMEOUT`] at most.
     pub(super) fn await_term(&mut self, earliest: BootInstant) -> Option<BootInstant> {
-        let has_term = self.await_signal(|signals| {
+        let has_term = self.await_signal(BootInstant::now(), |signals| {
             // The loop of the guardian gets the error, too.
             let _ = signals.drain();
             signals.last_term >= Some(earliest)
@@ -94,9 +96,9 @@ impl GroupSignals {
         self.last_term.filter(|_| has_term)
     }
 
-    /// Waits until `has_arrived` returns true, or for [`COPY_TIMEOUT`]. Returns its last result.
-    fn await_signal(&mut self, has_arrived: impl Fn(&mut Self) -> bool) -> bool {
-        let until = BootInstant::now().after(COPY_TIMEOUT);
+    /// Waits until `has_arrived` returns true, or until [`COPY_TIMEOUT`] after the `start`. Returns its last result.
+    fn await_signal(&mut self, start: BootInstant, has_arrived: impl Fn(&mut Self) -> bool) -> bool {
+        let until = start.after(COPY_TIMEOUT);
         while !has_arrived(self) {
             let Ok(left @ 1..) = u8::try_from(until.left().as_millis()) else { return false };
             let _ = poll(&mut [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)], left);

@@ -223,7 +223,7 @@ impl GuardianLoop<'_> {
                 self.start(env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect())?;
             }
             GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
-            GuardianMessage::Pass(number) => self.forward(number),
+            GuardianMessage::Pass(number, at) => self.forward(number, BootInstant::since_boot(at)),
             GuardianMessage::Stop(kill_after) => self.stop(kill_after),
             GuardianMessage::Kill => return self.kill(false).map(|never| match never {}),
         }
@@ -268,10 +268,10 @@ impl GuardianLoop<'_> {
     }
 
     /// Forwards a signal from dlock to the command, unless the sender has also signalled the command.
-    fn forward(&mut self, number: i32) {
+    fn forward(&mut self, number: i32, received: BootInstant) {
         let Ok(signal) = Signal::try_from(number) else { return };
         self.background.iter_mut().for_each(Background::adopt);
-        self.relay.forward(signal, self.command);
+        self.relay.forward(signal, received, self.command);
     }
 
     fn reap(&mut self) -> Result<(), Done> {

@@ -221,7 +221,7 @@ impl Guardian {
             };
             match action {
                 Action::Announce(reason) => announce(&reason),
-                Action::Forward(signal) => send(GuardianMessage::Pass(signal as i32)),
+                Action::Forward(signal) => send(GuardianMessage::Pass(signal as i32, BootInstant::now().as_duration())),
                 Action::SetDeadline(deadline) => send(GuardianMessage::Deadline(self.kill_time(deadline))),
                 Action::Stop(kill_after) => send(GuardianMessage::Stop(kill_after)),
                 Action::Kill => send(GuardianMessage::Kill),
@@ -354,7 +354,7 @@ impl Guardian {
     fn send(&self, message: &GuardianMessage) -> Result<(), SyscallError> {
         let Err(error) = channel::send(&self.socket, message, &[]) else { return Ok(()) };
         match (error.kind(), message) {
-            (ErrorKind::WouldBlock, GuardianMessage::Pass(number)) => {
+            (ErrorKind::WouldBlock, GuardianMessage::Pass(number, _)) => {
                 log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
                 Ok(())
             }

@@ -37,14 +37,14 @@ impl Relay {
         }
     }
 
-    /// Forwards a signal from dlock to the command, or to the processes that it has left behind.
+    /// Forwards a signal that dlock has `received` to the command, or to the processes that it has left behind.
     ///
     /// The kernel signals the newest members of a group first, and the guardian is newer than dlock. If dlock got the
     /// signal as a member of the group, the guardian has already received it. A copy that arrives later was sent to the
     /// guardian alone, by a sender that signals every process.
-    pub(super) fn forward(&mut self, signal: Signal, command: Option<Pid>) {
+    pub(super) fn forward(&mut self, signal: Signal, received: BootInstant, command: Option<Pid>) {
         let has_copy = self.own.take_copy(signal);
-        let has_late_copy = !has_copy && COPIED.contains(&signal) && self.own.await_copy(signal);
+        let has_late_copy = !has_copy && COPIED.contains(&signal) && self.own.await_copy(signal, received);
         if signal == SIGTERM {
             self.shared_term = self.own.last_term().filter(|_| has_copy || has_late_copy);
         }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::{SIGCONT, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM};
+use nix::sys::signal::Signal::{SIGCONT, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
@@ -159,6 +159,20 @@ fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then
         .says(76, &["lost 'k': the lease was not renewed in time: dlock was suspended"]);
     assert_eq!(store.status("k")["holders"][0]["pid"], next.dlock.pid().as_raw());
     next.dlock.signal(SIGKILL);
+}
+
+#[test(quick(redis), calm)]
+fn a_stream_of_signals_does_not_let_a_command_outlive_its_lease(store: &Store) {
+    let mut holder = store.holding("k", &SHORT, "trap '' USR1; echo ready; echo $$; read line");
+    let job = holder.read_line().and_then(|line| line.parse().ok()).expect("it prints its process id");
+    // The kernel would merge signals without a pause between them.
+    for _ in 0..200 {
+        holder.signal(SIGUSR1);
+        sleep(Duration::from_millis(1));
+    }
+    holder.freeze();
+    store.run(&["run", "-w", "40", "k", "--", "true"]).is(0, "", "");
+    assert!(!is_alive(job), "the command runs beside the next holder");
 }
 
 #[test(quick(file, redis), ci(each_kind), calm)]

@@ -71,9 +71,7 @@ fn unlock_with_force_frees_the_key_before_the_holder_has_stopped(store: &Store) 
         }
         !is_alive(sleeper)
     });
-    // On a busy machine, dlock also warns that the guardian has not taken all these signals.
-    let done = holder.finish();
-    assert!(done.status.code() == Some(76) && done.stderr.starts_with("dlock: lost 'k'"), "{done:#?}");
+    holder.finish().says(76, &["lost 'k'"]);
 }
 
 #[test(quick(file, redis), all(every_store))]
