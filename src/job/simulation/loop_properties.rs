@@ -301,11 +301,8 @@ fn missing_retry(past: Past) -> Option<Timestamp> {
         if past.month.era(failure.held.start) != past.month.era(span.end) || !past.is_quiet(&span) {
             return None;
         }
-        let attempts = past.attempts_until(span.end);
-        let is_last = attempts.last()?.held == failure.held;
-        // A host whose clock is behind may have failed for a time that a later attempt has already replaced.
-        let is_latest = attempts.iter().all(|attempt| attempt.time <= failure.time);
-        (is_last && is_latest && successors(past, failure, &span).next().is_some()).then_some(span.end)
+        let is_last = past.attempts_until(span.end).last()?.held == failure.held;
+        (is_last && successors(past, failure, &span).next().is_some()).then_some(span.end)
     })
 }
 
