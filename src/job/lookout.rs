@@ -206,12 +206,12 @@ impl Lookout {
         known.due = faults.first_after(sent.time);
 
         let end_of_quiet = sent.at.max(stored.at).after(QUIET);
-        // Another host may start the job before the clock or the line of this one says so.
+        // Another host may start the job before the clock or the line of this one says so. Its clock may be fast, too.
         let is_far_behind = now.since(clocks.host.reading()) > MAX_AHEAD;
-        let start = if is_far_behind || faults.may_fail(sent.time, now.max(clocks.host.reading())) {
+        let start = if is_far_behind || faults.may_fail(sent.time, now.after(MAX_AHEAD)) {
             Some(now)
         } else {
-            known.due.filter(|due| *due > now)
+            known.due.filter(|due| *due > now).map(|due| due.before(MAX_AHEAD).max(now))
         };
         let mut next = start.map(|start| start.after(INTERVAL).max(end_of_quiet));
         let mut latest: Option<Fault> = None;

@@ -67,12 +67,7 @@ fn silent_failure(past: Past) -> Option<Timestamp> {
     let most = past.log.stints.iter().map(attempts).max()?;
     let is_last = |run: &&Attempt| !run.is_success && past.predecessors(run).count() + 1 >= most;
     let is_kept = |run: &&Attempt| past.month.era(run.held.start) == past.month.era(run.held.end);
-    past.log.attempts.iter().filter(is_last).filter(is_kept).find_map(|run| {
-        let deadline = missing_alarm(past, run.time, run.held.end)?;
-        // An ordinary line whose clock is ahead may fail before the scheduled time. No loop looks before that time.
-        let is_unseen = past.log.stints[run.stint].load.is_none() && run.held.end < run.time;
-        if is_unseen { missing_alarm(past, run.time, run.time) } else { Some(deadline) }
-    })
+    past.log.attempts.iter().filter(is_last).filter(is_kept).find_map(|run| missing_alarm(past, run.time, run.held.end))
 }
 
 /// Returns whether a time has passed during a pause, or during an attempt for an earlier time.

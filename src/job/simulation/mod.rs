@@ -101,6 +101,7 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         assert_eq!(properties::check(&month, &Fleet::live_through(&month, dice)), Ok(()));
     }
     for (seed, number) in [
+        (7_104_010, 260),  // An ordinary line with a fast clock fails before the scheduled time.
         (7_104_048, 132),  // Runs die for two times within the quiet hour after an alarm.
         (8_200_002, 408),  // A third schedule undoes a small move.
         (8_200_148, 624),  // An ordinary line fails for a time that only a slow clock has yet to reach.
