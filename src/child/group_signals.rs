@@ -33,6 +33,8 @@ pub(super) struct GroupSignals {
     received: Vec<(Signal, BootInstant)>,
     /// When this process last received SIGTERM.
     last_term: Option<BootInstant>,
+    /// When the last wait for a copy began.
+    last_wait: Option<BootInstant>,
 }
 
 impl GroupSignals {
@@ -44,7 +46,7 @@ impl GroupSignals {
         let all = crate::os::c_library::all_signals();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&all), None)?;
         let signals = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Self { signals, received: Vec::new(), last_term: None })
+        Ok(Self { signals, received: Vec::new(), last_term: None, last_wait: None })
     }
 
     /// Forgets all signals that have arrived.
@@ -74,11 +76,14 @@ impl GroupSignals {
         signals.find(|signal| END_REQUESTS.contains(signal) && !sys::is_ignored(*signal))
     }
 
-    /// Waits until [`COPY_TIMEOUT`] after dlock has `received` a signal. Returns whether this process has it by then.
+    /// Waits for [`COPY_TIMEOUT`]. Returns whether this process has received the signal by then.
     ///
-    /// The waits for several signals overlap. Otherwise a stream of them would delay the stop of the command without a limit.
+    /// All signals that dlock has `received` before a wait share that wait. Otherwise a stream of them would delay the stop of the
+    /// command by seconds.
     pub(super) fn await_copy(&mut self, signal: Signal, received: BootInstant) -> bool {
-        self.await_signal(received, |signals| signals.take_copy(signal))
+        let start = self.last_wait.filter(|start| received <= *start).unwrap_or_else(BootInstant::now);
+        self.last_wait = Some(start);
+        self.await_signal(start, |signals| signals.take_copy(signal))
     }
 
     /// Returns when this process last received SIGTERM.

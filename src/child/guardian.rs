@@ -164,6 +164,9 @@ impl GuardianLoop<'_> {
             if !has_message || self.has_failed {
                 self.check_deadlines()?;
             }
+            if matches!(self.phase, Phase::Stopping(kill_at) if kill_at <= BootInstant::now()) {
+                self.kill(true)?;
+            }
             self.set_timer()?;
         }
     }
@@ -372,11 +375,6 @@ impl GuardianLoop<'_> {
         if self.phase == Phase::Running && self.stop_time().is_some_and(|at| at <= now) {
             self.report(ChildEvent::Expired);
             self.stop(self.policy.kill_after);
-        }
-        if let Phase::Stopping(kill_at) = self.phase
-            && kill_at <= now
-        {
-            self.kill(true)?;
         }
         Ok(())
     }

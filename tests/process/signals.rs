@@ -151,6 +151,27 @@ fn a_sender_that_signals_every_process_reaches_the_command_once() {
     end(dlock, listener);
 }
 
+/// A limit on processor time stops the sender and the guardian together.
+#[test(ci, alone)]
+fn a_guardian_that_was_stopped_still_waits_for_its_copy_of_a_signal() {
+    if !has("perl") {
+        return;
+    }
+    let store = Store::new();
+    let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
+    let guardian = Pid::from_raw(child_of(dlock.pid().as_raw()));
+    let steps = [(guardian, Signal::SIGSTOP, 10), (dlock.pid(), SIGTERM, 100), (guardian, SIGCONT, 8)];
+    for (process, signal, pause) in steps.into_iter().chain([(guardian, SIGTERM, 0), (listener, SIGTERM, 0)]) {
+        kill(process, signal).expect("it lives");
+        sleep(Duration::from_millis(pause));
+    }
+    expect_signal(&mut dlock, SIGTERM);
+    // A second SIGTERM would arrive before this signal.
+    dlock.signal(SIGWINCH);
+    expect_signal(&mut dlock, SIGWINCH);
+    end(dlock, listener);
+}
+
 #[test(quick, ci)]
 fn a_signal_by_the_command_line_of_dlock_reaches_the_command_once() {
     if !has("perl") || !has("pkill") {
