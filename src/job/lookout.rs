@@ -132,8 +132,8 @@ impl Lookout {
         sighting.wait.inspect(|wait| self.look_after(*wait, now));
     }
 
-    /// Notes that a run begins, which may store the schedule that the look has not found.
-    pub(crate) fn expect_run(&mut self, now: HostTime) {
+    /// Plans a look after the usual interval.
+    pub(crate) fn look_again(&mut self, now: HostTime) {
         self.look_after(INTERVAL, now);
     }
 

@@ -68,6 +68,8 @@ struct Scheduler<'a> {
     alarms: Alarms,
     /// The delay of all probes after a refused login.
     login: Backoff,
+    /// The same delay if only looks ahead were refused. It holds back no job that is due.
+    login_ahead: Backoff,
     ending: Option<Ending>,
 }
 
@@ -106,6 +108,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         runs: Runs::default(),
         outages: Outages::default(),
         login: Backoff::default(),
+        login_ahead: Backoff::default(),
         ending: None,
     };
     scheduler.alarms.load(&scheduler.jobs, false);
@@ -161,26 +164,28 @@ impl Scheduler<'_> {
             let job = &self.jobs.all[state.index];
             let lookout = self.alarms.lookout(key);
             let for_job = state.agenda.next_look(&job.timetable().calendar, now);
+            let had_trouble = state.trouble.is_some();
+            let is_ahead = !had_trouble && lookout.as_ref().is_some_and(|lookout| !lookout.is_due(now));
             let for_alarm = lookout.as_ref().and_then(|lookout| lookout.next_look(now));
+            let for_alarm = for_alarm.filter(|_| !is_ahead || self.login_ahead.is_over(now));
             let Some(at) = for_job.into_iter().chain(for_alarm).min() else { continue };
             if at > now {
                 sleep = sleep.min(at.since(now));
                 continue;
             }
             // A look for the alarm must not start a job early. After an error, only a whole look shows that the store works.
-            let had_trouble = state.trouble.is_some();
             let agenda = (had_trouble || for_job.is_some_and(|at| at <= now)).then(|| {
                 state.agenda.postpone(now);
                 state.agenda
             });
-            state.is_probed = true;
+            (state.is_probed, state.looks_ahead) = (true, is_ahead && agenda.is_none());
             questions.push(Question { job, agenda, lookout: lookout.map(Lookout::begin_look), had_trouble });
         }
         if !questions.is_empty() {
             let health = Health {
                 is_first: !self.was_connected,
                 is_outage: self.outages.has_any(),
-                was_refused: self.login.has_begun(),
+                was_refused: self.login.has_begun() || self.login_ahead.has_begun(),
             };
             self.is_connected = false;
             match Probe::start(&self.jobs, &questions, health) {
@@ -236,7 +241,7 @@ impl Scheduler<'_> {
             match answer {
                 Answer::Connected => {
                     (self.was_connected, self.is_connected) = (true, true);
-                    self.login = Backoff::default();
+                    (self.login, self.login_ahead) = Default::default();
                 }
                 Answer::Found { key, finding, asks, report } => {
                     // A reload may have changed the job.
@@ -247,14 +252,15 @@ impl Scheduler<'_> {
                     state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
                     if asks && let Some(lookout) = self.alarms.lookout(&key) {
-                        lookout.expect_run(host_time());
+                        // The run may store the schedule that the look has not found.
+                        lookout.look_again(host_time());
                     }
                     finding.inspect(|finding| self.learn(&key, *finding));
                     if let Some(report) = report {
                         self.learn_for_alarm(&key, *report);
                     }
                 }
-                Answer::Failed(key, trouble) => self.fail(&key, &trouble),
+                Answer::Failed(key, trouble) => self.fail_look(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
             }
         }
@@ -311,15 +317,27 @@ impl Scheduler<'_> {
         }
     }
 
+    /// Notes that a look has failed. A look ahead begins no outage, because the store may be back before the job needs it.
+    fn fail_look(&mut self, key: &Key, trouble: &Trouble) {
+        match self.states.get_mut(key).filter(|state| state.looks_ahead).zip(self.alarms.lookout(key)) {
+            Some((state, lookout)) => {
+                state.is_probed = false;
+                lookout.look_again(host_time());
+            }
+            None => self.fail(key, trouble),
+        }
+    }
+
     /// Notes that the probe has failed for all jobs that it has not answered for.
     fn fail_probe(&mut self, trouble: &Trouble) {
+        let open = || self.states.iter().filter(|(_, state)| state.is_probed);
         if trouble.kind.is(Code::Refused) {
-            self.login.double(LOGIN_DELAYS, host_time());
+            let is_needed = open().any(|(_, state)| !state.looks_ahead);
+            let login = if is_needed { &mut self.login } else { &mut self.login_ahead };
+            login.double(LOGIN_DELAYS, host_time());
         }
-        let open: Vec<Key> =
-            self.states.iter().filter(|(_, state)| state.is_probed).map(|(key, _)| key.clone()).collect();
-        for key in open {
-            self.fail(&key, trouble);
+        for key in open().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.fail_look(&key, trouble);
         }
     }
 
@@ -377,7 +395,7 @@ impl Scheduler<'_> {
         self.alarms.load(&self.jobs, is_expected);
         if is_expected {
             // The user may have corrected the login.
-            self.login = Backoff::default();
+            (self.login, self.login_ahead) = Default::default();
             for state in self.states.values_mut().filter(|state| state.trouble.is_some()) {
                 state.is_hurried = true;
             }

@@ -17,6 +17,8 @@ pub(super) struct State {
     pub(super) agenda: Agenda,
     /// Whether the probe has yet to answer for it.
     pub(super) is_probed: bool,
+    /// Whether its last look was only for the alarm, before the job was due.
+    pub(super) looks_ahead: bool,
     /// Whether its next look is due at once.
     pub(super) is_hurried: bool,
     /// Whether its attempt has ended, and it has yet to ask again.
@@ -37,6 +39,7 @@ impl State {
             index,
             agenda,
             is_probed: false,
+            looks_ahead: false,
             is_hurried: false,
             has_just_ended: false,
             start_at: None,

@@ -294,7 +294,7 @@ impl<'a> Loops<'a> {
             self.look(stint, agenda);
         }
         if self.hosts[host].run.is_some() {
-            watcher.lookout.expect_run(now);
+            watcher.lookout.look_again(now);
         }
         if is_lost {
             self.log.kinds.insert("noticed loss");

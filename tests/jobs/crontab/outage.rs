@@ -2,11 +2,13 @@
 
 use std::fs;
 
+use jiff::Timestamp;
 use nix::sys::signal::Signal::SIGHUP;
 
 use super::{HOLD, Hosts, Loop, NOTE, check, cron, due_job, starts, write};
 use crate::support::activity::open_files;
 use crate::support::redis::{REDIS, Server, ServerList};
+use crate::support::wall_clock::WallClock;
 use crate::support::{Store, has, wait_for};
 
 const OUTAGE: &str = "dlock keeps trying";
@@ -80,6 +82,35 @@ fn a_refused_login_is_tried_once_for_all_jobs_and_ever_more_rarely() {
         running.await_log(END);
         wait_for("all jobs", || starts(store).len() == 30);
         assert!(!running.log().contains("old") && !running.log().contains(":new"), "{}", running.log());
+    });
+}
+
+#[test(quick(redis), calm)]
+fn a_login_that_is_refused_only_before_the_time_of_a_job_delays_nothing() {
+    on_own_server(|store| {
+        let server = store.server();
+        server.ask(&["ACL", "SETUSER", "app", "on", ">old", "~*", "&*", "+@all"]);
+        let url = server.url().replace("//", "//app:old@");
+        // The clock of Redis cannot be set, and that of a host may be five minutes ahead of it.
+        let this_minute = Timestamp::now().as_second() / 60;
+        let in_minutes = |count: i64| Timestamp::from_second((this_minute + count) * 60).expect("a time");
+        let schedule = in_minutes(4).strftime("%M %H * * *");
+        write(store, &format!("DLOCK_STORE={url}\nDLOCK_ALARM=true\n# dlock: k\n{schedule} true\n"));
+        let hosts = Hosts::at(store, "00:00");
+        WallClock::set(store, in_minutes(0));
+        let running = hosts.start_without_store("web1");
+        hosts.await_due("k", "");
+        wait_for("the end of the look", || running.children().is_empty());
+        server.ask(&["ACL", "SETUSER", "app", "off"]);
+        // The first probe asks twice, because the server may have refused only a key.
+        for (minutes, count) in [(1, 2), (3, 3)] {
+            WallClock::set(store, in_minutes(minutes));
+            wait_for("a login", || statistic(server, "errorstat_WRONGPASS") >= count && running.children().is_empty());
+        }
+        server.ask(&["ACL", "SETUSER", "app", "on"]);
+        WallClock::set(store, in_minutes(4));
+        assert_eq!(running.count(OUTAGE), 0, "{}", running.log());
+        running.await_log("has succeeded");
     });
 }
 
