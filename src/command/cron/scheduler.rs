@@ -20,7 +20,7 @@ use super::outage::{Backoff, LOGIN_DELAYS, Outages, Trouble};
 use super::probe::{Answer, Health, Probe, Question};
 use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
-use super::state::{self, State};
+use super::state::{self, Awaited, State};
 use super::tell;
 use crate::cli::args;
 use crate::clock::{BootInstant, jitter};
@@ -178,7 +178,7 @@ impl Scheduler<'_> {
                 state.agenda.postpone(now);
                 state.agenda
             });
-            (state.is_probed, state.looks_ahead) = (true, is_ahead && agenda.is_none());
+            state.awaited = Some(if is_ahead && agenda.is_none() { Awaited::LookAhead } else { Awaited::Look });
             questions.push(Question { job, agenda, lookout: lookout.map(Lookout::begin_look), had_trouble });
         }
         if !questions.is_empty() {
@@ -245,8 +245,10 @@ impl Scheduler<'_> {
                 }
                 Answer::Found { key, finding, asks, report } => {
                     // A reload may have changed the job.
-                    let Some(state) = self.states.get_mut(&key).filter(|state| state.is_probed) else { continue };
-                    state.is_probed = false;
+                    let Some(state) = self.states.get_mut(&key).filter(|state| state.awaited.is_some()) else {
+                        continue;
+                    };
+                    state.awaited = None;
                     state.trouble = None;
                     state.worked_at = if asks { state.worked_at } else { Some(BootInstant::now()) };
                     state.look = finding;
@@ -307,7 +309,7 @@ impl Scheduler<'_> {
         let now = host_time();
         self.outages.note(trouble, self.states.get(key).and_then(|state| state.worked_at), now);
         if let Some(state) = self.states.get_mut(key) {
-            state.is_probed = false;
+            state.awaited = None;
             state.trouble = Some(trouble.kind.clone());
             if trouble.kind.is(Code::Unreachable) || trouble.kind.is(Code::Os) {
                 state.agenda.retry(now);
@@ -319,9 +321,10 @@ impl Scheduler<'_> {
 
     /// Notes that a look has failed. A look ahead begins no outage, because the store may be back before the job needs it.
     fn fail_look(&mut self, key: &Key, trouble: &Trouble) {
-        match self.states.get_mut(key).filter(|state| state.looks_ahead).zip(self.alarms.lookout(key)) {
+        let ahead = self.states.get_mut(key).filter(|state| state.awaited == Some(Awaited::LookAhead));
+        match ahead.zip(self.alarms.lookout(key)) {
             Some((state, lookout)) => {
-                state.is_probed = false;
+                state.awaited = None;
                 lookout.look_again(host_time());
             }
             None => self.fail(key, trouble),
@@ -330,9 +333,9 @@ impl Scheduler<'_> {
 
     /// Notes that the probe has failed for all jobs that it has not answered for.
     fn fail_probe(&mut self, trouble: &Trouble) {
-        let open = || self.states.iter().filter(|(_, state)| state.is_probed);
+        let open = || self.states.iter().filter(|(_, state)| state.awaited.is_some());
         if trouble.kind.is(Code::Refused) {
-            let is_needed = open().any(|(_, state)| !state.looks_ahead);
+            let is_needed = open().any(|(_, state)| state.awaited == Some(Awaited::Look));
             let login = if is_needed { &mut self.login } else { &mut self.login_ahead };
             login.double(LOGIN_DELAYS, host_time());
         }

@@ -15,10 +15,8 @@ pub(super) struct State {
     /// Its place among the jobs.
     pub(super) index: usize,
     pub(super) agenda: Agenda,
-    /// Whether the probe has yet to answer for it.
-    pub(super) is_probed: bool,
-    /// Whether its last look was only for the alarm, before the job was due.
-    pub(super) looks_ahead: bool,
+    /// The look for which the probe has yet to answer.
+    pub(super) awaited: Option<Awaited>,
     /// Whether its next look is due at once.
     pub(super) is_hurried: bool,
     /// Whether its attempt has ended, and it has yet to ask again.
@@ -33,13 +31,20 @@ pub(super) struct State {
     pub(super) worked_at: Option<BootInstant>,
 }
 
+/// The kind of a look that has no answer yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Awaited {
+    Look,
+    /// It is only for the alarm, and the job is not due.
+    LookAhead,
+}
+
 impl State {
     pub(super) const fn new(index: usize, agenda: Agenda) -> Self {
         Self {
             index,
             agenda,
-            is_probed: false,
-            looks_ahead: false,
+            awaited: None,
             is_hurried: false,
             has_just_ended: false,
             start_at: None,
@@ -55,7 +60,7 @@ impl State {
             return Self::new(self.index, self.agenda.with_new_schedule(now));
         }
         if old.limits != new.limits {
-            self.is_probed = false;
+            self.awaited = None;
             self.agenda.look_at(now);
         }
         self
