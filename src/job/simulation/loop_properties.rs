@@ -200,11 +200,12 @@ fn missed_minute(past: Past, stint: &Stint, time: Timestamp) -> Option<Timestamp
         let moment = minute.moved(-stint.ahead);
         let span = moment..moment.after(PROMPT);
         let attempts = past.attempts_until(span.end);
-        let last_runs =
-            [past.last_series(attempts).map(|(latest, _)| latest), attempts.iter().rfind(|attempt| attempt.is_success)];
-        if last_runs.into_iter().flatten().any(|attempt| past.counts_for(attempt, times, time))
-            || past.has_lost(stint, time, span.end)
-        {
+        // The loop looks at the start of the span, and its run at the end. Another host may run between them.
+        let successes =
+            [past.attempts_until(moment), attempts].map(|runs| runs.iter().rfind(|attempt| attempt.is_success));
+        let mut last_runs =
+            successes.into_iter().chain([past.last_series(attempts).map(|(latest, _)| latest)]).flatten();
+        if last_runs.any(|attempt| past.counts_for(attempt, times, time)) || past.has_lost(stint, time, span.end) {
             return None;
         }
         let is_free = past.is_quiet(&span) && !attempts.iter().any(|attempt| overlaps(&attempt.held, &span));

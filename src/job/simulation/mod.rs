@@ -109,6 +109,7 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         (9_300_119, 228),  // An edit moves a failed time to a moment that only a fast clock has reached.
         (10_400_017, 413), // A retry at a moved time counts for a host that has both times.
         (11_500_078, 69),  // A run ends after a later one, which a fast clock has started and the store then loses.
+        (14_800_196, 495), // A slow clock runs an earlier time just after a look has found the job done.
     ] {
         assert_eq!(live_with_loops(seed, number).fault, None);
     }
