@@ -118,7 +118,8 @@ impl Situation<'_> {
 
     /// Gives up a time from before the loop had the line, unless the record shows that the job was due then.
     ///
-    /// So a restart makes up for a missed time, but a new job or a new time starts nothing for the past.
+    /// So a restart makes up for a missed time whose window is still open. A new job or a new time starts nothing for
+    /// the past.
     fn time_is_older_than_line(&self) -> Option<Look> {
         if !self.agenda.loaded_at.has_reached(self.time) {
             return None;
