@@ -3,6 +3,7 @@
 //! If dlock is killed or frozen, the guardian stops the command and all its processes. So no command runs without its
 //! lease.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::ffi::NulError;
 use std::os::fd::{AsFd, OwnedFd};
@@ -58,6 +59,8 @@ struct GuardianLoop<'a> {
     /// The work that the command has left behind, once it has exited and the run waits for that work.
     background: Option<Background>,
     deadline: Option<BootInstant>,
+    /// The signals to forward, and when dlock has received them.
+    pending_signals: VecDeque<(i32, BootInstant)>,
     /// Shows the store that the holder of each lease is alive.
     signs_of_life: Vec<OwnedFd>,
     /// Whether dlock was killed while the command was running.
@@ -98,6 +101,7 @@ pub(super) fn watch(
         cancel: None,
         background: None,
         deadline: None,
+        pending_signals: VecDeque::new(),
         signs_of_life: Vec::new(),
         dlock_killed: false,
         has_killed_overdue: false,
@@ -167,6 +171,7 @@ impl GuardianLoop<'_> {
             if matches!(self.phase, Phase::Stopping(kill_at) if kill_at <= BootInstant::now()) {
                 self.kill(true)?;
             }
+            self.forward_signals();
             self.set_timer()?;
         }
     }
@@ -226,7 +231,7 @@ impl GuardianLoop<'_> {
                 self.start(env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect())?;
             }
             GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
-            GuardianMessage::Pass(number, at) => self.forward(number, BootInstant::since_boot(at)),
+            GuardianMessage::Pass(number, at) => self.pending_signals.push_back((number, BootInstant::since_boot(at))),
             GuardianMessage::Stop(kill_after) => self.stop(kill_after),
             GuardianMessage::Kill => return self.kill(false).map(|never| match never {}),
         }
@@ -270,11 +275,18 @@ impl GuardianLoop<'_> {
         }
     }
 
-    /// Forwards a signal from dlock to the command, unless the sender has also signalled the command.
-    fn forward(&mut self, number: i32, received: BootInstant) {
-        let Ok(signal) = Signal::try_from(number) else { return };
-        self.background.iter_mut().for_each(Background::adopt);
-        self.relay.forward(signal, received, self.command);
+    /// Forwards the signals from dlock to the command, unless the sender has also signalled the command.
+    ///
+    /// That is slow on an overloaded machine. So from one margin before the next deadline, the signals wait.
+    fn forward_signals(&mut self) {
+        let latest = self.next_deadline().map(|at| at.before(self.policy.margin()));
+        while latest.is_none_or(|latest| BootInstant::now() < latest)
+            && let Some((number, received)) = self.pending_signals.pop_front()
+        {
+            let Ok(signal) = Signal::try_from(number) else { continue };
+            self.background.iter_mut().for_each(Background::adopt);
+            self.relay.forward(signal, received, self.command);
+        }
     }
 
     fn reap(&mut self) -> Result<(), Done> {
@@ -391,14 +403,18 @@ impl GuardianLoop<'_> {
         self.deadline.is_some_and(|deadline| deadline <= BootInstant::now())
     }
 
-    /// Sets the timer to the next deadline. This also clears an earlier expiry.
-    fn set_timer(&mut self) -> Result<(), Done> {
-        let next = match self.phase {
+    /// Returns when the guardian next has to stop or kill the command.
+    fn next_deadline(&self) -> Option<BootInstant> {
+        match self.phase {
             Phase::Idle => self.deadline,
             Phase::Running => self.stop_time(),
             Phase::Stopping(at) => Some(self.deadline.map_or(at, |deadline| deadline.min(at))),
-        };
-        self.timer.set(next).or_else(|errno| self.fail("the guardian cannot set its timer", errno))
+        }
+    }
+
+    /// Sets the timer to the next deadline. This also clears an earlier expiry.
+    fn set_timer(&mut self) -> Result<(), Done> {
+        self.timer.set(self.next_deadline()).or_else(|errno| self.fail("the guardian cannot set its timer", errno))
     }
 
     /// Sends the report after which dlock releases its keys.

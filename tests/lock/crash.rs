@@ -9,6 +9,7 @@ use nix::sys::signal::Signal::{SIGCONT, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTE
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
+use crate::support::strace::Injection;
 use crate::support::tree::Tree;
 use crate::support::{Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for};
 
@@ -163,12 +164,27 @@ fn a_frozen_dlock_loses_its_key_when_its_lease_ends_and_its_tree_is_dead_by_then
 
 #[test(quick(redis), calm)]
 fn a_stream_of_signals_does_not_let_a_command_outlive_its_lease(store: &Store) {
-    let mut holder = store.holding("k", &SHORT, "trap '' USR1; echo ready; echo $$; read line");
+    let holder = store.holding("k", &SHORT, "trap '' USR1; echo ready; echo $$; read line");
+    check_freeze_after_signals(store, holder, 200, Duration::from_millis(1));
+}
+
+#[test(quick(redis), calm)]
+fn signals_that_are_slow_to_forward_do_not_let_a_command_outlive_its_lease(store: &Store) {
+    let holder = store.holding("k", &["--ttl", "4s", "-k", "1s"], "trap '' USR1 TERM; echo ready; echo $$; read line");
+    let guardian = child_of(holder.pid().as_raw());
+    // The guardian forks for each signal, which is slow on an overloaded machine.
+    let Some(_slow) = Injection::delay(guardian, "/^(clone|fork)$", Duration::from_millis(100)) else { return };
+    check_freeze_after_signals(store, holder, 80, Duration::from_millis(5));
+}
+
+/// Sends `count` signals to dlock and freezes it. Its command must be dead when the next holder has the key.
+///
+/// The command prints its process id. The kernel would merge signals without a `pause` between them.
+fn check_freeze_after_signals(store: &Store, mut holder: Running, count: u32, pause: Duration) {
     let job = holder.read_line().and_then(|line| line.parse().ok()).expect("it prints its process id");
-    // The kernel would merge signals without a pause between them.
-    for _ in 0..200 {
+    for _ in 0..count {
         holder.signal(SIGUSR1);
-        sleep(Duration::from_millis(1));
+        sleep(pause);
     }
     holder.freeze();
     store.run(&["run", "-w", "40", "k", "--", "true"]).is(0, "", "");

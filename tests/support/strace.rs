@@ -1,13 +1,14 @@
-//! Records the system calls of dlock, for promises about their order, and makes them fail.
+//! Records the system calls of dlock, for promises about their order, and makes them fail or slow.
 
 use std::fs;
 use std::process::Child;
+use std::time::Duration;
 
 use tempfile::NamedTempFile;
 
 use super::{DLOCK, Done, Store, command, finish, has, skipped, wait_for};
 
-/// Makes some system calls of a running thread fail, until this is dropped.
+/// Makes some system calls of a running thread fail or slow, until this is dropped.
 pub(crate) struct Injection {
     strace: Child,
     log: NamedTempFile,
@@ -37,12 +38,21 @@ impl Store {
 impl Injection {
     /// Makes `calls` of the main thread of a process fail with `errno`. Returns `None` if strace cannot attach to it.
     pub(crate) fn start(pid: i32, calls: &str, errno: &str) -> Option<Self> {
+        Self::attach(pid, &format!("inject={calls}:error={errno}"))
+    }
+
+    /// Works like [`Self::start`], but delays the calls.
+    pub(crate) fn delay(pid: i32, calls: &str, delay: Duration) -> Option<Self> {
+        Self::attach(pid, &format!("inject={calls}:delay_enter={}", delay.as_micros()))
+    }
+
+    fn attach(pid: i32, injection: &str) -> Option<Self> {
         if !has("strace") {
             return None;
         }
         let log = NamedTempFile::new().expect("a temporary file");
         let mut strace = command("strace");
-        strace.args(["-p", &pid.to_string(), "-e", &format!("inject={calls}:error={errno}")]);
+        strace.args(["-p", &pid.to_string(), "-e", injection]);
         let strace = strace.stderr(log.reopen().expect("it is there")).spawn().expect("strace starts");
         let injection = Self { strace, log };
         // The first line says whether strace has attached. The next one begins when it has seen a call.
