@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use nix::fcntl::{OFlag, open};
@@ -79,6 +79,8 @@ pub struct Guardian {
     has_failed: AtomicBool,
     /// The number of a signal that has killed background work, or 0.
     background_signal: AtomicI32,
+    /// One bit for each signal that was sent since the guardian has a backlog of messages.
+    backlog_signals: AtomicU64,
 }
 
 /// The result of a run.
@@ -146,6 +148,7 @@ impl Guardian {
                     is_reaped,
                     has_failed,
                     background_signal,
+                    backlog_signals: AtomicU64::new(0),
                 }))
             }
             ForkResult::Child => {
@@ -352,7 +355,11 @@ impl Guardian {
     /// A guardian that is dead or reads no messages is no failure. In the first case its end of the socket closes. In the
     /// second case its earlier deadline still applies, and a stop times out.
     fn send(&self, message: &GuardianMessage) -> Result<(), SyscallError> {
-        let Err(error) = channel::send(&self.socket, message, &[]) else { return Ok(()) };
+        let sent = match message {
+            GuardianMessage::Pass(number, _) if !self.admit_signal(*number) => Err(ErrorKind::WouldBlock.into()),
+            _ => channel::send(&self.socket, message, &[]),
+        };
+        let Err(error) = sent else { return Ok(()) };
         match (error.kind(), message) {
             (ErrorKind::WouldBlock, GuardianMessage::Pass(number, _)) => {
                 log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
@@ -361,6 +368,18 @@ impl Guardian {
             _ if channel::is_unheard(&error) => Ok(()),
             _ => Err(SyscallError::new("cannot send a message to the guardian", error)),
         }
+    }
+
+    /// Returns whether a signal may be sent to the guardian. Behind a backlog, each kind may be sent only once.
+    ///
+    /// So a stream of signals leaves room in the socket for deadlines, stops and other signals.
+    fn admit_signal(&self, number: i32) -> bool {
+        if !channel::has_backlog(&self.socket) {
+            self.backlog_signals.store(0, Ordering::Relaxed);
+            return true;
+        }
+        let bit = 1 << number;
+        self.backlog_signals.fetch_or(bit, Ordering::Relaxed) & bit == 0
     }
 
     /// Closes the socket for sending. The guardian then stops the command, if there is one, and ends.

@@ -1,9 +1,10 @@
 //! Carries messages and file descriptors between dlock and a process of its own, on a socket of the type `SOCK_SEQPACKET`.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType, recv, recvmsg, sendmsg,
     socketpair,
@@ -35,6 +36,11 @@ pub(crate) fn send<T: Serialize>(socket: &OwnedFd, message: &T, fds: &[OwnedFd])
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&bytes)], &control, flags, None)?;
     Ok(())
+}
+
+/// Returns whether many sent messages are unread. Linux says so when they take a quarter of the room in the socket.
+pub(crate) fn has_backlog(socket: &OwnedFd) -> bool {
+    poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(0)
 }
 
 /// Returns whether an error of [`send`] only means that the receiver is dead or reads no messages.

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::{SIGCONT, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1};
+use nix::sys::signal::Signal::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
@@ -189,6 +189,25 @@ fn check_freeze_after_signals(store: &Store, mut holder: Running, count: u32, pa
     holder.freeze();
     store.run(&["run", "-w", "40", "k", "--", "true"]).is(0, "", "");
     assert!(!is_alive(job), "the command runs beside the next holder");
+}
+
+#[test(quick(redis), calm)]
+fn signals_that_wait_for_the_guardian_leave_room_for_renewals_and_other_signals(store: &Store) {
+    let script = "trap '' USR1; trap 'exit 3' HUP; echo ready; read line";
+    let holder = store.holding("k", &["--ttl", "4s", "-k", "1s"], script);
+    let guardian = Pid::from_raw(child_of(holder.pid().as_raw()));
+    kill(guardian, SIGSTOP).expect("it runs");
+    // The socket of the guardian has room for about 280 messages.
+    for _ in 0..500 {
+        holder.signal(SIGUSR1);
+        sleep(Duration::from_millis(1));
+    }
+    store.run(&["run", "-w", "4", "k", "--", "true"]).says(75, &["'k' is held"]);
+    holder.signal(SIGHUP);
+    kill(guardian, SIGCONT).expect("it runs");
+    wait_for("the guardian to end", || !is_alive(guardian.as_raw()));
+    let done = holder.finish();
+    assert_eq!(done.status.code(), Some(3), "{done:#?}");
 }
 
 #[test(quick(file, redis), ci(each_kind), calm)]
