@@ -164,8 +164,10 @@ impl GuardianLoop<'_> {
             }
             // Do this in every iteration, because handling a message may have consumed the SIGCHLD.
             self.reap()?;
-            // If this process was frozen, the next message may contain a new deadline, so read it first.
-            if !has_message || self.has_failed {
+            // If this process was frozen, the next message may contain a new deadline, so read it first. The socket is
+            // checked after the clock, because a freeze can come at any point.
+            let is_due = self.next_deadline().is_some_and(|at| at <= BootInstant::now());
+            if is_due && (self.has_failed || self.dlock_killed || !is_ready(self.socket)) {
                 self.check_deadlines()?;
             }
             if matches!(self.phase, Phase::Stopping(kill_at) if kill_at <= BootInstant::now()) {

@@ -210,6 +210,20 @@ fn signals_that_wait_for_the_guardian_leave_room_for_renewals_and_other_signals(
     assert_eq!(done.status.code(), Some(3), "{done:#?}");
 }
 
+#[test(quick(redis), calm)]
+fn a_guardian_that_froze_after_a_signal_reads_the_renewals_before_it_stops_the_command(store: &Store) {
+    let holder = store.holding("k", &["--ttl", "4s", "-k", "1s"], "trap 'exit 3' HUP; echo ready; read line");
+    let guardian = child_of(holder.pid().as_raw());
+    // The guardian looks for ended children between its look for messages and its look at the clock.
+    let Some(frozen) = Injection::delay(guardian, "wait4", Duration::from_mins(1)) else { return };
+    kill(Pid::from_raw(guardian), SIGUSR1).expect("it runs");
+    store.run(&["run", "-w", "4", "k", "--", "true"]).says(75, &["'k' is held"]);
+    drop(frozen);
+    holder.signal(SIGHUP);
+    wait_for("the guardian to end", || !is_alive(guardian));
+    holder.finish().is(3, "", "");
+}
+
 #[test(quick(file, redis), ci(each_kind), calm)]
 fn the_next_waiter_gets_the_key_whenever_dlock_is_killed(store: &Store) {
     let (moments, limit) = (times(store, MOMENTS), (AT_ONCE + store.grain()).as_secs().to_string());
