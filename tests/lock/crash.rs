@@ -215,7 +215,7 @@ fn a_guardian_that_froze_after_a_signal_reads_the_renewals_before_it_stops_the_c
     let holder = store.holding("k", &["--ttl", "4s", "-k", "1s"], "trap 'exit 3' HUP; echo ready; read line");
     let guardian = child_of(holder.pid().as_raw());
     // The guardian looks for ended children between its look for messages and its look at the clock.
-    let Some(frozen) = Injection::delay(guardian, "wait4", Duration::from_mins(1)) else { return };
+    let Some(frozen) = Injection::delay(guardian, "wait4", Duration::from_secs(50)) else { return };
     kill(Pid::from_raw(guardian), SIGUSR1).expect("it runs");
     store.run(&["run", "-w", "4", "k", "--", "true"]).says(75, &["'k' is held"]);
     drop(frozen);
