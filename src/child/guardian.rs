@@ -162,7 +162,8 @@ impl GuardianLoop<'_> {
                     Err(error) => self.fail("the guardian cannot read a message", error)?,
                 }
             }
-            // Do this in every iteration, because handling a message may have consumed the SIGCHLD.
+            self.forward_signals();
+            // Do this in every iteration, because the steps above may have consumed the SIGCHLD.
             self.reap()?;
             // If this process was frozen, the next message may contain a new deadline, so read it first. The socket is
             // checked after the clock, because a freeze can come at any point.
@@ -173,7 +174,6 @@ impl GuardianLoop<'_> {
             if matches!(self.phase, Phase::Stopping(kill_at) if kill_at <= BootInstant::now()) {
                 self.kill(true)?;
             }
-            self.forward_signals();
             self.set_timer()?;
         }
     }
