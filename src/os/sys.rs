@@ -293,7 +293,12 @@ pub fn from_other_group(send: impl Fn()) {
             send();
             end_fork()
         }
-        Ok(ForkResult::Parent { child }) => drop(wait(Some(child), WaitPidFlag::empty())),
+        Ok(ForkResult::Parent { child }) => {
+            // A STOP to this process group can reach the child just before it leaves. The group's CONT then misses it.
+            while let Ok(Some((_, WaitStatus::Stopped(_)))) = wait(Some(child), WaitPidFlag::WUNTRACED) {
+                let _ = kill(child, libc::SIGCONT);
+            }
+        }
         Err(_) => send(),
     }
 }

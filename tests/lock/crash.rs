@@ -11,7 +11,9 @@ use nix::unistd::Pid;
 
 use crate::support::strace::Injection;
 use crate::support::tree::Tree;
-use crate::support::{Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for};
+use crate::support::{
+    Running, Store, await_number, child_of, children_of, command, finish, is_alive, skipped, state, wait_for,
+};
 
 /// The number of holders that a test kills: on the file store, and on stores where each kill costs a TTL.
 ///
@@ -208,6 +210,20 @@ fn signals_that_wait_for_the_guardian_leave_room_for_renewals_and_other_signals(
     wait_for("the guardian to end", || !is_alive(guardian.as_raw()));
     let done = holder.finish();
     assert_eq!(done.status.code(), Some(3), "{done:#?}");
+}
+
+#[test(quick(file))]
+fn a_stop_of_the_job_while_a_signal_is_forwarded_does_not_block_the_guardian(store: &Store) {
+    let holder = store.holding("k", &[], "trap 'exit 3' HUP; echo ready; read line");
+    let guardian = child_of(holder.pid().as_raw());
+    // A child of the guardian leaves the job's process group to send the signal. So it can get a STOP and miss the CONT.
+    let Some(slow) = Injection::delay(guardian, "setpgid", Duration::from_secs(50)) else { return };
+    holder.signal(SIGHUP);
+    wait_for("a second child of the guardian", || children_of(guardian).len() == 2);
+    kill(Pid::from_raw(children_of(guardian)[1]), SIGSTOP).expect("it runs");
+    drop(slow);
+    wait_for("the guardian to end", || !is_alive(guardian));
+    holder.finish().is(3, "", "");
 }
 
 #[test(quick(redis), calm)]

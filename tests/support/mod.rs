@@ -732,13 +732,18 @@ pub(crate) fn is_alive(pid: i32) -> bool {
     state(pid).is_some_and(|state| !['Z', 'X'].contains(&state)) && flags & EXITING == 0
 }
 
+/// Returns the children of the main thread of a process, oldest first.
+pub(crate) fn children_of(pid: i32) -> Vec<i32> {
+    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    children.split_whitespace().map(|child| child.parse().expect("a process id")).collect()
+}
+
 /// Waits for the first child of a process, and returns it. For `dlock run`, that is the guardian.
 #[track_caller]
 pub(crate) fn child_of(pid: i32) -> i32 {
     let mut child = None;
     wait_for(&format!("a child of {pid}"), || {
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-        child = children.split_whitespace().next().and_then(|child| child.parse().ok());
+        child = children_of(pid).first().copied();
         child.is_some()
     });
     child.expect("the condition was met")

@@ -38,21 +38,21 @@ impl Store {
 impl Injection {
     /// Makes `calls` of the main thread of a process fail with `errno`. Returns `None` if strace cannot attach to it.
     pub(crate) fn start(pid: i32, calls: &str, errno: &str) -> Option<Self> {
-        Self::attach(pid, &format!("inject={calls}:error={errno}"))
+        Self::attach(pid, &["-e", &format!("inject={calls}:error={errno}")])
     }
 
-    /// Works like [`Self::start`], but delays the calls.
+    /// Works like [`Self::start`], but delays the calls, also in new children of the process.
     pub(crate) fn delay(pid: i32, calls: &str, delay: Duration) -> Option<Self> {
-        Self::attach(pid, &format!("inject={calls}:delay_enter={}", delay.as_micros()))
+        Self::attach(pid, &["-f", "-e", &format!("inject={calls}:delay_enter={}", delay.as_micros())])
     }
 
-    fn attach(pid: i32, injection: &str) -> Option<Self> {
+    fn attach(pid: i32, options: &[&str]) -> Option<Self> {
         if !has("strace") {
             return None;
         }
         let log = NamedTempFile::new().expect("a temporary file");
         let mut strace = command("strace");
-        strace.args(["-p", &pid.to_string(), "-e", injection]);
+        strace.args(["-p", &pid.to_string()]).args(options);
         let strace = strace.stderr(log.reopen().expect("it is there")).spawn().expect("strace starts");
         let injection = Self { strace, log };
         // The first line says whether strace has attached. The next one begins when it has seen a call.

@@ -178,8 +178,7 @@ impl Server {
     /// Returns the server's main process and its children.
     fn processes(&self) -> Vec<Pid> {
         let pid = self.pid();
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-        let children = children.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw);
+        let children = super::children_of(pid.as_raw()).into_iter().map(Pid::from_raw);
         std::iter::once(pid).chain(children).collect()
     }
 
