@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use nix::fcntl::{OFlag, open};
@@ -79,8 +79,6 @@ pub struct Guardian {
     has_failed: AtomicBool,
     /// The number of a signal that has killed background work, or 0.
     background_signal: AtomicI32,
-    /// One bit for each signal that was sent since the guardian has a backlog of messages.
-    backlog_signals: AtomicU64,
 }
 
 /// The result of a run.
@@ -101,7 +99,7 @@ pub struct Outcome {
 /// What ends a wait of dlock while it supervises the command.
 enum News {
     Event(Event),
-    /// The time has passed.
+    /// The time has passed, or the guardian has room for signals again.
     Time,
     /// A system call of dlock or of the guardian has failed.
     SyscallFailed(SyscallError),
@@ -148,7 +146,6 @@ impl Guardian {
                     is_reaped,
                     has_failed,
                     background_signal,
-                    backlog_signals: AtomicU64::new(0),
                 }))
             }
             ForkResult::Child => {
@@ -206,9 +203,13 @@ impl Guardian {
         let mut is_refused = false;
         let mut is_replaced = false;
         let mut actions = VecDeque::new();
+        let mut waiting_signals = Vec::new();
         loop {
+            if let Err(failure) = self.pass_signals(&mut waiting_signals) {
+                actions.extend(self.decide(&mut state, News::SyscallFailed(failure)));
+            }
             let Some(action) = actions.pop_front() else {
-                let news = self.wait(events, state.due());
+                let news = self.wait(events, state.due(), !waiting_signals.is_empty());
                 if let News::Event(Event::Child(ChildEvent::Started(pid))) = news {
                     command = Some(Pid::from_raw(pid));
                     release_stdio();
@@ -224,7 +225,11 @@ impl Guardian {
             };
             match action {
                 Action::Announce(reason) => announce(&reason),
-                Action::Forward(signal) => send(GuardianMessage::Pass(signal as i32, BootInstant::now().as_duration())),
+                Action::Forward(signal) => {
+                    // Like the kernel, merge waiting signals of one kind. The later place counts, for CONT after TSTP.
+                    waiting_signals.retain(|(waiting, _)| *waiting != signal);
+                    waiting_signals.push((signal, BootInstant::now()));
+                }
                 Action::SetDeadline(deadline) => send(GuardianMessage::Deadline(self.kill_time(deadline))),
                 Action::Stop(kill_after) => send(GuardianMessage::Stop(kill_after)),
                 Action::Kill => send(GuardianMessage::Kill),
@@ -285,7 +290,9 @@ impl Guardian {
     }
 
     /// Waits for an event, for a report of the guardian, or until the time `due`.
-    fn wait(&self, events: &mut EventLoop, due: Option<BootInstant>) -> News {
+    ///
+    /// If dlock `has_signals` to pass on, the wait also ends with the guardian's backlog.
+    fn wait(&self, events: &mut EventLoop, due: Option<BootInstant>, has_signals: bool) -> News {
         // The failed call may be the one that would wake dlock.
         if self.has_failed() {
             if channel::is_ready(&self.socket) {
@@ -293,10 +300,11 @@ impl Guardian {
             }
             return events.tick().map_or(News::Time, News::Event);
         }
-        match events.try_wait(&[(self.socket.as_fd(), PollFlags::POLLIN)], due) {
+        let conditions = [PollFlags::POLLIN, PollFlags::POLLOUT].map(|flags| (self.socket.as_fd(), flags));
+        match events.try_wait(if has_signals { &conditions } else { &conditions[..1] }, due) {
             Ok(Woken::Event(event)) => News::Event(event),
-            Ok(Woken::Ready(_)) => self.report(),
-            Ok(Woken::Due) => News::Time,
+            Ok(Woken::Ready(0)) => self.report(),
+            Ok(Woken::Ready(_) | Woken::Due) => News::Time,
             Err(failure) => News::SyscallFailed(failure),
         }
     }
@@ -355,11 +363,7 @@ impl Guardian {
     /// A guardian that is dead or reads no messages is no failure. In the first case its end of the socket closes. In the
     /// second case its earlier deadline still applies, and a stop times out.
     fn send(&self, message: &GuardianMessage) -> Result<(), SyscallError> {
-        let sent = match message {
-            GuardianMessage::Pass(number, _) if !self.admit_signal(*number) => Err(ErrorKind::WouldBlock.into()),
-            _ => channel::send(&self.socket, message, &[]),
-        };
-        let Err(error) = sent else { return Ok(()) };
+        let Err(error) = channel::send(&self.socket, message, &[]) else { return Ok(()) };
         match (error.kind(), message) {
             (ErrorKind::WouldBlock, GuardianMessage::Pass(number, _)) => {
                 log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
@@ -370,16 +374,16 @@ impl Guardian {
         }
     }
 
-    /// Returns whether a signal may be sent to the guardian. Behind a backlog, each kind may be sent only once.
+    /// Sends the `waiting` signals to the guardian, unless it has a backlog of messages.
     ///
-    /// So a stream of signals leaves room in the socket for deadlines, stops and other signals.
-    fn admit_signal(&self, number: i32) -> bool {
-        if !channel::has_backlog(&self.socket) {
-            self.backlog_signals.store(0, Ordering::Relaxed);
-            return true;
+    /// So a stream of signals leaves room in the socket for deadlines and stops.
+    fn pass_signals(&self, waiting: &mut Vec<(Signal, BootInstant)>) -> Result<(), SyscallError> {
+        if waiting.is_empty() || channel::has_backlog(&self.socket) {
+            return Ok(());
         }
-        let bit = 1 << number;
-        self.backlog_signals.fetch_or(bit, Ordering::Relaxed) & bit == 0
+        waiting
+            .drain(..)
+            .try_for_each(|(signal, at)| self.send(&GuardianMessage::Pass(signal as i32, at.as_duration())))
     }
 
     /// Closes the socket for sending. The guardian then stops the command, if there is one, and ends.

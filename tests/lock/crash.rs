@@ -1,11 +1,12 @@
 //! Killed and frozen processes: the command never outlives its lease, and waiters do not wait for dead holders.
 
+use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1};
+use nix::sys::signal::Signal::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
@@ -205,11 +206,19 @@ fn signals_that_wait_for_the_guardian_leave_room_for_renewals_and_other_signals(
         sleep(Duration::from_millis(1));
     }
     store.run(&["run", "-w", "4", "k", "--", "true"]).says(75, &["'k' is held"]);
-    holder.signal(SIGHUP);
+    // Without the second CONT, the command would stay stopped.
+    for signal in [SIGCONT, SIGTSTP, SIGCONT, SIGHUP] {
+        holder.signal(signal);
+        wait_for("dlock to read the signal", || !has_pending_signals(holder.pid()));
+    }
     kill(guardian, SIGCONT).expect("it runs");
     wait_for("the guardian to end", || !is_alive(guardian.as_raw()));
-    let done = holder.finish();
-    assert_eq!(done.status.code(), Some(3), "{done:#?}");
+    holder.finish().is(3, "", "");
+}
+
+fn has_pending_signals(pid: Pid) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    !status.contains("ShdPnd:\t0000000000000000")
 }
 
 #[test(quick(file))]
