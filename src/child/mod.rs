@@ -205,7 +205,7 @@ impl Guardian {
         let mut actions = VecDeque::new();
         let mut waiting_signals = Vec::new();
         loop {
-            if let Err(failure) = self.pass_signals(&mut waiting_signals) {
+            if let Err(failure) = self.pass_signals(&mut waiting_signals, actions.front()) {
                 actions.extend(self.decide(&mut state, News::SyscallFailed(failure)));
             }
             let Some(action) = actions.pop_front() else {
@@ -374,11 +374,18 @@ impl Guardian {
         }
     }
 
-    /// Sends the `waiting` signals to the guardian, unless it has a backlog of messages.
+    /// Sends the `waiting` signals to the guardian, or keeps them while it has a backlog of messages.
     ///
-    /// So a stream of signals leaves room in the socket for deadlines and stops.
-    fn pass_signals(&self, waiting: &mut Vec<(Signal, BootInstant)>) -> Result<(), SyscallError> {
-        if waiting.is_empty() || channel::has_backlog(&self.socket) {
+    /// So a stream of signals leaves room in the socket for deadlines and stops. The `next` action does not overtake them.
+    fn pass_signals(
+        &self,
+        waiting: &mut Vec<(Signal, BootInstant)>,
+        next: Option<&Action>,
+    ) -> Result<(), SyscallError> {
+        // The guardian stops dlock together with the command, so a CONT that waits here might never be sent.
+        let has_cont = waiting.iter().any(|(signal, _)| *signal == Signal::SIGCONT);
+        let may_wait = !has_cont && matches!(next, None | Some(Action::Forward(_)));
+        if waiting.is_empty() || may_wait && channel::has_backlog(&self.socket) {
             return Ok(());
         }
         waiting

@@ -1,13 +1,15 @@
 //! Killed and frozen processes: the command never outlives its lease, and waiters do not wait for dead holders.
 
 use std::fs;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1};
-use nix::sys::signal::kill;
+use nix::sys::signal::Signal::{
+    self, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGWINCH,
+};
+use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
 use crate::support::strace::Injection;
@@ -200,25 +202,69 @@ fn signals_that_wait_for_the_guardian_leave_room_for_renewals_and_other_signals(
     let holder = store.holding("k", &["--ttl", "4s", "-k", "1s"], script);
     let guardian = Pid::from_raw(child_of(holder.pid().as_raw()));
     kill(guardian, SIGSTOP).expect("it runs");
-    // The socket of the guardian has room for about 280 messages.
-    for _ in 0..500 {
-        holder.signal(SIGUSR1);
-        sleep(Duration::from_millis(1));
-    }
+    flood(&holder);
     store.run(&["run", "-w", "4", "k", "--", "true"]).says(75, &["'k' is held"]);
-    // Without the second CONT, the command would stay stopped.
-    for signal in [SIGCONT, SIGTSTP, SIGCONT, SIGHUP] {
-        holder.signal(signal);
-        wait_for("dlock to read the signal", || !has_pending_signals(holder.pid()));
-    }
+    holder.signal(SIGHUP);
     kill(guardian, SIGCONT).expect("it runs");
     wait_for("the guardian to end", || !is_alive(guardian.as_raw()));
     holder.finish().is(3, "", "");
 }
 
-fn has_pending_signals(pid: Pid) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    !status.contains("ShdPnd:\t0000000000000000")
+#[test(quick(file))]
+fn a_job_that_is_continued_behind_waiting_signals_does_not_stay_stopped(store: &Store) {
+    let script = "trap '' USR1; trap 'exit 3' HUP; echo ready; read line";
+    // The kernel discards TSTP in an orphaned process group, which the group of the tests may be.
+    let mut holder = Running::start(store.dlock(&["run", "k", "--", "sh", "-c", script]).process_group(0));
+    holder.await_line("ready");
+    let (dlock, guardian) = (holder.pid().as_raw(), child_of(holder.pid().as_raw()));
+    let Some(stalled) = Injection::delay(guardian, "wait4", Duration::from_secs(50)) else { return };
+    holder.signal(SIGTSTP);
+    wait_for("the command to stop", || state(child_of(guardian)) == Some('T'));
+    flood(&holder);
+    deliver(&holder, SIGCONT);
+    // The guardian does this when it sees the stopped command, which may be before its backlog has ended.
+    holder.freeze();
+    drop(stalled);
+    wait_for("dlock to continue", || state(dlock) != Some('T'));
+    holder.signal(SIGHUP);
+    wait_for("the guardian to end", || !is_alive(guardian));
+    holder.finish().is(3, "", "");
+}
+
+#[test(quick(file))]
+fn a_stop_behind_waiting_signals_does_not_repeat_a_term_to_the_whole_job(store: &Store) {
+    let script = "trap '' USR1; trap 'echo TERM' TERM; trap exit WINCH; echo ready; while :; do read line; done";
+    let args = ["run", "-k", "1m", "--ttl", "5m", "k", "--", "sh", "-c", script];
+    let mut holder = Running::start(store.dlock(&args).process_group(0));
+    holder.await_line("ready");
+    let guardian = child_of(holder.pid().as_raw());
+    let Some(stalled) = Injection::delay(guardian, "wait4", Duration::from_secs(50)) else { return };
+    flood(&holder);
+    killpg(holder.pid(), SIGTERM).expect("it runs");
+    holder.await_line("TERM");
+    let unlock = Running::start(&mut store.dlock(&["unlock", "k", "--yes"]));
+    holder.await_message("unlocked");
+    deliver(&holder, SIGWINCH);
+    drop(stalled);
+    assert_eq!(holder.read_line(), None, "the command got TERM twice");
+    assert_eq!(holder.finish().status.code(), Some(76));
+    assert_eq!(unlock.finish().status.code(), Some(0));
+}
+
+/// Sends more signals to dlock than the socket of the guardian has room for, which is about 280.
+fn flood(holder: &Running) {
+    for _ in 0..500 {
+        deliver(holder, SIGUSR1);
+    }
+}
+
+/// Sends a signal to dlock, and waits until dlock has handled it.
+fn deliver(holder: &Running, signal: Signal) {
+    holder.signal(signal);
+    wait_for("dlock to handle a signal", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", holder.pid())).expect("it runs");
+        status.contains("ShdPnd:\t0000000000000000") && state(holder.pid().as_raw()) == Some('S')
+    });
 }
 
 #[test(quick(file))]
