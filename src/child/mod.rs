@@ -10,6 +10,7 @@ mod message;
 mod process_tree;
 mod relay;
 mod supervise;
+mod waiting_signals;
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -34,6 +35,7 @@ pub(crate) use self::process_tree::children_of;
 pub(crate) use self::relay::SAME_SENDER;
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
+use self::waiting_signals::WaitingSignals;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
 #[doc(hidden)]
@@ -203,9 +205,10 @@ impl Guardian {
         let mut is_refused = false;
         let mut is_replaced = false;
         let mut actions = VecDeque::new();
-        let mut waiting_signals = Vec::new();
+        let mut waiting_signals = WaitingSignals::default();
         loop {
-            if let Err(failure) = self.pass_signals(&mut waiting_signals, actions.front()) {
+            let signals = waiting_signals.take(&self.socket, actions.front());
+            if let Err(failure) = signals.iter().try_for_each(|message| self.send(message)) {
                 actions.extend(self.decide(&mut state, News::SyscallFailed(failure)));
             }
             let Some(action) = actions.pop_front() else {
@@ -225,11 +228,7 @@ impl Guardian {
             };
             match action {
                 Action::Announce(reason) => announce(&reason),
-                Action::Forward(signal) => {
-                    // Like the kernel, merge waiting signals of one kind. The later place counts, for CONT after TSTP.
-                    waiting_signals.retain(|(waiting, _)| *waiting != signal);
-                    waiting_signals.push((signal, BootInstant::now()));
-                }
+                Action::Forward(signal) => waiting_signals.add(signal),
                 Action::SetDeadline(deadline) => send(GuardianMessage::Deadline(self.kill_time(deadline))),
                 Action::Stop(kill_after) => send(GuardianMessage::Stop(kill_after)),
                 Action::Kill => send(GuardianMessage::Kill),
@@ -372,25 +371,6 @@ impl Guardian {
             _ if channel::is_unheard(&error) => Ok(()),
             _ => Err(SyscallError::new("cannot send a message to the guardian", error)),
         }
-    }
-
-    /// Sends the `waiting` signals to the guardian, or keeps them while it has a backlog of messages.
-    ///
-    /// So a stream of signals leaves room in the socket for deadlines and stops. The `next` action does not overtake them.
-    fn pass_signals(
-        &self,
-        waiting: &mut Vec<(Signal, BootInstant)>,
-        next: Option<&Action>,
-    ) -> Result<(), SyscallError> {
-        // The guardian stops dlock together with the command, so a CONT that waits here might never be sent.
-        let has_cont = waiting.iter().any(|(signal, _)| *signal == Signal::SIGCONT);
-        let may_wait = !has_cont && matches!(next, None | Some(Action::Forward(_)));
-        if waiting.is_empty() || may_wait && channel::has_backlog(&self.socket) {
-            return Ok(());
-        }
-        waiting
-            .drain(..)
-            .try_for_each(|(signal, at)| self.send(&GuardianMessage::Pass(signal as i32, at.as_duration())))
     }
 
     /// Closes the socket for sending. The guardian then stops the command, if there is one, and ends.
