@@ -290,7 +290,7 @@ impl Guardian {
 
     /// Waits for an event, for a report of the guardian, or until the time `due`.
     ///
-    /// If dlock `has_signals` to pass on, the wait also ends with the guardian's backlog.
+    /// If dlock `has_signals` to pass on, the wait also ends when the socket has room for them.
     fn wait(&self, events: &mut EventLoop, due: Option<BootInstant>, has_signals: bool) -> News {
         // The failed call may be the one that would wake dlock.
         if self.has_failed() {

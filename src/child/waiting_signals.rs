@@ -1,4 +1,4 @@
-//! Keeps signals in dlock while the guardian has a backlog of messages.
+//! Keeps signals in dlock while the guardian has many unread messages.
 //!
 //! So a stream of signals leaves room in the socket for deadlines and stops.
 
@@ -32,7 +32,7 @@ impl WaitingSignals {
         // The guardian stops dlock together with the command, so a CONT that waits here might never be sent.
         let has_cont = self.0.iter().any(|(signal, _)| *signal == Signal::SIGCONT);
         let may_wait = !has_cont && matches!(next, None | Some(Action::Forward(_)));
-        if self.is_empty() || may_wait && channel::has_backlog(socket) {
+        if self.is_empty() || may_wait && channel::is_congested(socket) {
             return Vec::new();
         }
         let message = |(signal, at): (Signal, BootInstant)| GuardianMessage::Pass(signal as i32, at.as_duration());

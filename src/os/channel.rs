@@ -39,7 +39,7 @@ pub(crate) fn send<T: Serialize>(socket: &OwnedFd, message: &T, fds: &[OwnedFd])
 }
 
 /// Returns whether many sent messages are unread. Linux says so when they take a quarter of the room in the socket.
-pub(crate) fn has_backlog(socket: &OwnedFd) -> bool {
+pub(crate) fn is_congested(socket: &OwnedFd) -> bool {
     poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(0)
 }
 

@@ -222,7 +222,7 @@ fn a_job_that_is_continued_behind_waiting_signals_does_not_stay_stopped(store: &
     wait_for("the command to stop", || state(child_of(guardian)) == Some('T'));
     flood(&holder);
     deliver(&holder, SIGCONT);
-    // The guardian does this when it sees the stopped command, which may be before its backlog has ended.
+    // The guardian does this when it sees the stopped command, which may be before it has read the other messages.
     holder.freeze();
     drop(stalled);
     wait_for("dlock to continue", || state(dlock) != Some('T'));
