@@ -95,7 +95,7 @@ impl Candidate {
     fn of(job: JobState, by: &OwnerInfo) -> Option<Self> {
         let note = JobNote::Dismiss(job.dismiss(by)?);
         let failure = job.last_failure().map(|end| format!(" ({} on {})", job_state::ending_words(end), end.info.host));
-        let state = match job.due().filter(|due| *due <= job.now) {
+        let state = match job.first_undismissed().filter(|due| *due <= job.now) {
             Some(due) => format!("has had no success since it was due at {}", messages::local_time(due)),
             None => "has had no success in its last attempt".into(),
         };

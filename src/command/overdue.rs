@@ -15,7 +15,7 @@ use crate::codes::{log_error, log_warn};
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
-use crate::model::{Key, Record, Timestamp, matches};
+use crate::model::{Key, Record, matches};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
 use crate::store::{OpenMode, Reach};
 
@@ -67,13 +67,14 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     for job in &jobs {
         messages::report_ignored_success(job, now);
     }
-    let late: Vec<&Record> = jobs.iter().filter(|job| JobState::of(job, now).with_grace(grace).is_overdue()).collect();
+    let states = jobs.iter().map(|job| JobState::of(job, now).with_grace(grace));
+    let late: Vec<JobState> = states.filter(|job| job.is_overdue()).collect();
     if overdue.json {
-        let jobs: Vec<Value> = late.iter().map(|job| job_json(job, now)).collect();
+        let jobs: Vec<Value> = late.iter().copied().map(job_json).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
         super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
     } else if !late.is_empty() {
-        super::print(&table(&late, now).render(Terminal::of(Stream::Stdout)))?;
+        super::print(&table(&late).render(Terminal::of(Stream::Stdout)))?;
         if io::stderr().is_terminal() {
             log_warn!(Advice, "to run a job now so that it counts, {CATCH_UP}");
         }
@@ -99,18 +100,17 @@ pub(super) fn overdue_line(late: &BTreeSet<Key>, terminal: Terminal) -> String {
     format!("{}{HINT}\n", output::truncate(&output::escape(&jobs), terminal.room().saturating_sub(HINT.len())))
 }
 
-fn job_json(job: &Record, now: Timestamp) -> Value {
-    let late = JobState::of(job, now).due().map(|due| millis(now.since(due)));
-    json!({ "key": job.key.as_str(), "late_ms": late, "schedule": schedule_json(job, now) })
+fn job_json(job: JobState) -> Value {
+    let late = job.due().map(|due| millis(job.now.since(due)));
+    json!({ "key": job.record.key.as_str(), "late_ms": late, "schedule": schedule_json(job) })
 }
 
-fn table(jobs: &[&Record], now: Timestamp) -> Table {
+fn table(jobs: &[JobState]) -> Table {
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
-    for record in jobs {
-        let job = JobState::of(record, now);
+    for &job in jobs {
         let attempt = LastAttempt::of(job).filter(|_| job.is_tried());
         let cells = [
-            Some(record.key.to_string()),
+            Some(job.record.key.to_string()),
             job.due().map(messages::local_time),
             Some(result(job, attempt.as_ref())),
             Some(attempts(job)),

@@ -31,10 +31,27 @@ impl Backlog {
 }
 
 impl JobState<'_> {
-    /// Returns the oldest scheduled time that has no success, and is not dismissed. It may be still to come.
+    /// Returns the oldest scheduled time that needs a success. It may be still to come.
+    ///
+    /// The times that have passed during the last success need none if a further time comes within the grace after its
+    /// end. So a job may be slower than its schedule.
     ///
     /// Returns `None` if the key has no schedule, or if all that is known of it comes from a clock that was far ahead.
     pub(crate) fn due(self) -> Option<Timestamp> {
+        let first = self.first_undismissed()?;
+        let ended = self.record.scheduled_success.as_ref().map(|end| end.at);
+        let Some(ended) = ended.filter(|ended| first <= *ended && self.success().is_some()) else { return Some(first) };
+        let next = self.schedule().and_then(Calendar::of).and_then(|calendar| calendar.next_after(ended));
+        let Some(next) = next.filter(|next| next.since(ended) <= self.grace) else { return Some(first) };
+        // Such a time may get a start after all. Its failure counts.
+        match self.due_starts() {
+            Some(starts) if self.last_failure().is_some() => Some(starts.time.clamp(first, next)),
+            _ => Some(next),
+        }
+    }
+
+    /// Returns the oldest scheduled time that has no success, and is not dismissed.
+    pub(crate) fn first_undismissed(self) -> Option<Timestamp> {
         let Backlog { first, from } = self.backlog()?;
         let Some(dismissed) = self.dismissed_until().filter(|until| *until >= first) else { return Some(first) };
         Calendar::of(self.schedule()?)?.first_from(from.max(dismissed.just_after()))

@@ -39,7 +39,7 @@ impl<'a> JobState<'a> {
     pub(crate) fn dismiss(self, by: &OwnerInfo) -> Option<Dismissed> {
         // The clock of the attempt's host may be ahead.
         let until = self.due_starts().map_or(self.now, |starts| starts.time.max(self.now));
-        if self.due()? > until && self.standing(self.last_run().as_ref()) != Standing::Failed {
+        if self.first_undismissed()? > until && self.standing(self.last_run().as_ref()) != Standing::Failed {
             return None;
         }
         Some(self.record.further_dismissal(until, self.now, by))

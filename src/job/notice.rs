@@ -90,7 +90,7 @@ impl Situation<'_> {
     /// Returns the notice for the times that the `schedule` of an added line drops.
     pub(super) fn times_without_line(&self, schedule: &Schedule) -> Option<Notice> {
         let Notice::BeforeEdit(last) = self.time_before_edit()? else { return None };
-        let start = self.job.due()?.max(self.decision.coverage.latest().unwrap_or_default().just_after());
+        let start = self.job.first_undismissed()?.max(self.decision.coverage.latest().unwrap_or_default().just_after());
         let first = self.timetable.calendar.times_in(start..last.just_after()).find(|time| *time != schedule.due)?;
         Some(if first == last { Notice::BeforeEdit(last) } else { Notice::WithoutLine { first, last } })
     }

@@ -60,7 +60,7 @@ impl<'a> Registration<'a> {
     /// Returns the schedule of a line that a reload has added at this moment.
     pub(super) fn of_added_line(self, added_at: Timestamp) -> Option<Schedule> {
         let mut claim = self.claim_after(added_at)?;
-        claim.known_due = claim.known_due.and(self.job.due()).filter(|due| self.was_wanted_at(*due));
+        claim.known_due = claim.known_due.and(self.job.first_undismissed()).filter(|due| self.was_wanted_at(*due));
         Some(self.schedule(claim, claim.first.max(self.first_after(self.coverage.latest()))))
     }
 
@@ -92,7 +92,7 @@ impl<'a> Registration<'a> {
     /// Returns since when the record has the job as due.
     fn inherited_due(self) -> Option<Timestamp> {
         // Dismissed times stay until a run has counted them as missed. But a change keeps only one old time, which must be due.
-        if self.is_change { self.job.due() } else { self.job.first_open() }
+        if self.is_change { self.job.first_undismissed() } else { self.job.first_open() }
     }
 
     fn has_passed(self, time: Timestamp, present: Timestamp) -> bool {
@@ -201,7 +201,7 @@ impl<'a> Registration<'a> {
         let Schedule { expression, zone, utc_offset, .. } = stored.clone();
         let calendar = Calendar::of(stored)?;
         let last = calendar.occurrence_at(self.job.now)?;
-        let mut first = self.job.due().unwrap_or(last.next);
+        let mut first = self.job.first_undismissed().unwrap_or(last.next);
         // If the new schedule has missed no time, the line may have been changed long ago, and cron starts it only now.
         if first != due && due >= until {
             first = calendar.first_from(first.max(until))?;

@@ -8,8 +8,8 @@ use super::open_times::OpenTimes;
 use super::registration::Registration;
 use super::turn::Turn;
 use super::{
-    Calendar, Cause, Check, Decision, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict, Writes,
-    missed, warnings,
+    Calendar, Cause, Check, Decision, JobState, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict,
+    Writes, missed, warnings,
 };
 use crate::model::{
     EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, Occurrence, Starts, Timestamp,
@@ -113,8 +113,13 @@ fn remember(check: Check, timetable: &Timetable) -> Memory {
     let stored_limits = job.schedule().map_or(timetable.limits, |stored| stored.limits);
     Memory {
         limits: check.memory.limits.or(Some(stored_limits)),
-        lost_time: job.due().filter(|due| job.is_beyond_limits(*due)).or(check.memory.lost_time),
+        lost_time: latest_due(job).filter(|due| job.is_beyond_limits(*due)).or(check.memory.lost_time),
     }
+}
+
+/// Returns when the job is due with the longest grace. A run does not know the grace of those who read its start.
+fn latest_due(job: JobState) -> Option<Timestamp> {
+    job.with_grace(Duration::MAX).due()
 }
 
 /// A run for one scheduled time.
@@ -290,7 +295,7 @@ impl<'a> ScheduledRun<'a> {
             },
             None => self.before_first_start(),
         };
-        let is_lost = memory.lost_time.is_some() && memory.lost_time == job.due();
+        let is_lost = memory.lost_time.is_some() && memory.lost_time == latest_due(job);
         start.starts.was_overdue = is_lost || job.due_starts().is_some_and(|starts| starts.was_overdue);
         start.starts.count = start.starts.count.saturating_add(1);
         start.starts.programs = line.programs;

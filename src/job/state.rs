@@ -18,7 +18,7 @@ pub(crate) struct JobState<'a> {
     /// The time of the store.
     pub(crate) now: Timestamp,
     /// How long after its scheduled time the job may take to succeed.
-    grace: Duration,
+    pub(super) grace: Duration,
 }
 
 /// A success of a scheduled run.
@@ -115,9 +115,7 @@ impl<'a> JobState<'a> {
     ///
     /// A time that can get no success any more needs no grace.
     pub(super) fn has_missed(self, time: Timestamp) -> bool {
-        if self.open_starts().is_some_and(|starts| starts.was_overdue && time <= starts.time)
-            && self.due() == Some(time)
-        {
+        if self.was_beyond_limits(time) {
             return true;
         }
         let is_late = self.now.since(time) > self.grace;
@@ -125,6 +123,16 @@ impl<'a> JobState<'a> {
             Some(holder) => is_late && !self.is_timely_first_attempt(holder),
             None => is_late || self.is_beyond_limits(time),
         }
+    }
+
+    /// Returns whether the job is due at this `time`, and was beyond its limits when its last attempt started.
+    pub(super) fn was_beyond_limits(self, time: Timestamp) -> bool {
+        let Some(starts) = self.open_starts().filter(|starts| starts.was_overdue && time <= starts.time) else {
+            return false;
+        };
+        // Version 0.6.0 also sets the flag for a time that has passed during a success.
+        let is_first = time == starts.time && self.last_failure().is_none() && self.first_undismissed() < Some(time);
+        self.due() == Some(time) && !is_first
     }
 
     /// Returns whether the limits of the schedule allow no further start for a time without a success.
@@ -139,7 +147,8 @@ impl<'a> JobState<'a> {
     fn is_timely_first_attempt(self, holder: &Holder) -> bool {
         let Some(starts) = self.starts().filter(|starts| starts.fence == holder.fence) else { return false };
         let Some(max_run) = starts.max_run_ms.map(Duration::from_millis) else { return false };
-        starts.count == 1 && starts.passed_over == 0 && self.now.since(holder.granted_at) <= max_run
+        let is_for_due_time = starts.passed_over == 0 || Some(starts.time) <= self.due();
+        starts.count == 1 && is_for_due_time && self.now.since(holder.granted_at) <= max_run
     }
 
     /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.

@@ -52,7 +52,7 @@ pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
         "holders": holders,
         "queue": queue,
     });
-    if let Some(schedule) = schedule_json(record, now) {
+    if let Some(schedule) = schedule_json(JobState::of(record, now)) {
         object["schedule"] = schedule;
     }
     if let Some(sequence) = record.sequence {
@@ -62,9 +62,8 @@ pub(in crate::command) fn key_json(record: &Record, now: Timestamp) -> Value {
 }
 
 /// Returns the schedule of a key with the state of its job, or `None` if it has no schedule.
-pub(in crate::command) fn schedule_json(record: &Record, now: Timestamp) -> Option<Value> {
-    let schedule = record.schedule.as_ref()?;
-    let job = JobState::of(record, now);
+pub(in crate::command) fn schedule_json(job: JobState) -> Option<Value> {
+    let schedule = job.schedule()?;
     let success = job.success().map(|Success { end, occurrence }| {
         let mut object = json!({ "scheduled": time(occurrence.time), "at": time(end.at) });
         add(&mut object, &info(&end.info));

@@ -15,6 +15,7 @@ mod loop_month;
 mod loop_properties;
 mod loops;
 mod month;
+mod overdue;
 mod properties;
 mod run;
 pub(super) mod script;

@@ -77,6 +77,8 @@ impl Script {
                 self.store.record.note_refusal(&self.store.now, &run);
             }
             ("alarm", time) => assert!(self.store.record.raise(&MarkName::AlarmFor.at(at(time).micros()))),
+            // Version 0.6.0 sets it after a time that has passed during a success.
+            ("old", "flag") => self.store.record.starts.as_mut().expect("the job has started").was_overdue = true,
             ("lose", _) => self.store.record = Record::new(self.store.record.key.clone()),
             ("dismiss", _) => {
                 if let Some(dismissed) = self.job().dismiss(&OwnerInfo::default()) {
