@@ -42,7 +42,7 @@ To run a whole crontab on many hosts, see 'dlock cron --help'.";
 pub(super) const CRON_EXAMPLES: &str = "\
 Start it with the same file on any number of hosts. A crontab:
   DLOCK_STORE=redis://redis.example
-  DLOCK_ALARM=mail -s \"$DLOCK_KEY is overdue\" ops@example.org
+  DLOCK_ALARM=mail -s \"$DLOCK_SUMMARY\" ops@example.org
   DLOCK_OPTIONS=--max-run 2h
   # dlock: nightly --attempts 3 --start-within 3h
   0 3 * * * cd /srv/app && ./import
@@ -53,6 +53,8 @@ Start it with the same file on any number of hosts. A crontab:
 A job gets one attempt, and starts within ten minutes after its time.
 DLOCK_ALARM runs if a job has failed for good, or has no success after an hour.
 It gets a text on stdin. A job's '--grace DUR' changes the hour.
+With '--alarm-after DUR', a job may fail for that long without an alarm.
+DLOCK_RECOVERY runs when the job has succeeded again, or was dismissed.
 A job also takes these options of 'dlock run':
   --attempts --start-within --retry-after --time-zone --max-run --kill-after
   --also --replace --ignore-pause --ttl --min-hold --note --on-lost --report

@@ -1,4 +1,4 @@
-//! Parses the options of a job in a crontab. Apart from `--grace`, they are options of `dlock run`.
+//! Parses the options of a job in a crontab. Apart from those of the alarm, they are options of `dlock run`.
 
 use std::ffi::OsString;
 
@@ -10,7 +10,8 @@ use super::args::{Global, Run};
 use super::suggestions;
 
 /// The options that fit a job, by their long names.
-const FITTING: [&str; 18] = [
+const FITTING: [&str; 19] = [
+    "alarm-after",
     "also",
     "attempts",
     "grace",
@@ -56,7 +57,7 @@ impl JobParser {
     pub(crate) fn new() -> Self {
         let options = Global::augment_args(Run::augment_args(Command::new("run")));
         let options = options.mut_arg("command", |command| command.required_unless_present(Resettable::Reset));
-        let options = options.arg(Arg::new("grace").long("grace").value_name("DUR"));
+        let options = options.args(["grace", "alarm-after"].map(|name| Arg::new(name).long(name).value_name("DUR")));
         Self(options.args_override_self(true).disable_help_flag(true))
     }
 

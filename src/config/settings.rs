@@ -1,7 +1,7 @@
 //! The settings that all subcommands share.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fmt};
 
@@ -145,6 +145,11 @@ impl Settings {
             url.inherit(&resolved);
         }
         Ok(url)
+    }
+
+    /// Returns the file with the URL of the store, if the user has named one.
+    pub(crate) fn url_file(&self) -> Option<&Path> {
+        self.handed_on.iter().find(|(name, _)| *name == store::FILE_VARIABLE)?.1.as_deref().map(Path::new)
     }
 
     /// Returns all variables that pass the store on to a command. A variable without a value is removed from its environment.

@@ -95,6 +95,11 @@ impl Agenda {
         self.look_by(now.next_minute(), now);
     }
 
+    /// Plans a look for the next minute if the job is settled.
+    pub(crate) fn keep_looking(&mut self, now: HostTime) {
+        self.next_look.get_or_insert(now.next_minute());
+    }
+
     /// Plans a look for `now` unless the job is settled, because what has kept it out may be gone.
     pub(crate) fn hurry(&mut self, now: HostTime) {
         self.next_look = self.next_look.map(|at| at.min(now));

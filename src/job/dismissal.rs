@@ -6,15 +6,15 @@ use crate::model::{Dismissal, Dismissed, Event, OwnerInfo, Starts, Timestamp};
 impl<'a> JobState<'a> {
     /// Returns the moment up to which users have given up the scheduled times, unless it comes from a wrong clock.
     pub(crate) fn dismissed_until(self) -> Option<Timestamp> {
-        let until = self.record.dismissals()?.until;
-        (!self.is_far_ahead(until)).then_some(until)
+        let stored = self.record.dismissals().map(|dismissed| dismissed.until);
+        stored.into_iter().chain(self.settled_until).filter(|until| !self.is_far_ahead(*until)).max()
     }
 
     pub(super) fn is_dismissed(self, time: Timestamp) -> bool {
         Some(time) <= self.dismissed_until()
     }
 
-    pub(super) fn last_dismissal(self) -> Option<&'a Dismissal> {
+    pub(crate) fn last_dismissal(self) -> Option<&'a Dismissal> {
         self.record.dismissals()?.history.last()
     }
 

@@ -34,6 +34,11 @@ pub(crate) struct Look {
 }
 
 impl Look {
+    /// Returns the scheduled time that the look is for.
+    pub(super) const fn time(&self) -> Timestamp {
+        self.finding.occurrence.time
+    }
+
     /// Drops a run that comes earlier than planned if `others_wait` for its keys. A slow job would keep them out for ever.
     pub(crate) fn give_way_if(&mut self, others_wait: impl FnOnce() -> bool) {
         if self.planned.is_some() && others_wait() {

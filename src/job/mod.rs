@@ -4,11 +4,12 @@
 //!
 //! - [`Check::decide`] tells a run whether it starts the command, and what it has to write and to print.
 //! - [`Agenda`] tells the loop of `dlock cron` when to start such a run.
-//! - [`Lookout`] tells that loop when to raise an alarm.
+//! - [`Poller`] tells that loop when to read a record, and when to send an alarm or a recovery.
 //! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
 //! - [`Month`] tells how its runs have ended in each of the last hours and days.
 
 mod agenda;
+mod alarm;
 mod backlog;
 mod calendar;
 mod change;
@@ -16,21 +17,22 @@ mod check;
 mod decision;
 mod dismissal;
 mod expression;
-mod fault;
 mod finding;
 mod head_start;
 mod look;
-mod lookout;
+mod loss;
 mod missed;
 mod month;
 mod notice;
 mod older_schedule;
 mod open_times;
 mod period;
+mod poll;
 pub(crate) mod programs;
 mod registration;
 mod replacement;
 mod scheduled;
+mod sent;
 #[cfg(test)]
 mod simulation;
 mod standing;
@@ -40,19 +42,20 @@ mod warnings;
 mod zone;
 
 pub(crate) use self::agenda::Agenda;
+pub(crate) use self::alarm::{Alarm, AlarmRule, MARGIN, Reason};
 pub(crate) use self::calendar::Calendar;
 pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
-pub(crate) use self::fault::{Fault, Reason};
 pub(crate) use self::finding::Finding;
 pub(crate) use self::look::Look;
-pub(crate) use self::lookout::{Lookout, Sent, Sighting};
 pub(crate) use self::missed::Missed;
 pub(crate) use self::month::Month;
 pub(crate) use self::notice::Notice;
+pub(crate) use self::poll::{Poll, Polled, Poller};
 pub(crate) use self::replacement::spares_since_at_further_key;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
+pub(crate) use self::sent::{Message, Sent, Sequel};
 pub(crate) use self::standing::Standing;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Success};
 pub(crate) use self::zone::Zone;

@@ -6,7 +6,8 @@
 use super::backlog::Backlog;
 use super::change::Coverage;
 use super::open_times::missed_under;
-use super::{Calendar, Check, JobState, OnBusy, Sent, Stage, Timetable};
+use super::sent::Sent;
+use super::{Calendar, Check, JobState, OnBusy, Stage, Timetable};
 use crate::model::{EarlierSchedule, FirstTime, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp};
 
 /// A line beside the record of its job.

@@ -19,6 +19,8 @@ pub(crate) struct JobState<'a> {
     pub(crate) now: Timestamp,
     /// How long after its scheduled time the job may take to succeed.
     pub(super) grace: Duration,
+    /// The times up to this one count as dismissed. A loop knows that of a record that has lost data.
+    pub(super) settled_until: Option<Timestamp>,
 }
 
 /// A success of a scheduled run.
@@ -43,11 +45,15 @@ pub(crate) enum Attempt<'a> {
 impl<'a> JobState<'a> {
     /// Returns the state at the store's time `now`.
     pub(crate) const fn of(record: &'a Record, now: Timestamp) -> Self {
-        Self { record, now, grace: GRACE }
+        Self { record, now, grace: GRACE, settled_until: None }
     }
 
     pub(crate) const fn with_grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
+    }
+
+    pub(super) const fn settled_until(self, settled_until: Option<Timestamp>) -> Self {
+        Self { settled_until, ..self }
     }
 
     pub(crate) fn schedule(self) -> Option<&'a Schedule> {
@@ -119,10 +125,10 @@ impl<'a> JobState<'a> {
             return true;
         }
         let is_late = self.now.since(time) > self.grace;
-        match self.running_attempt() {
-            Some(holder) => is_late && !self.is_timely_first_attempt(holder),
-            None => is_late || self.is_beyond_limits(time),
+        if self.running_attempt().is_some() {
+            return is_late && !self.has_timely_first_attempt();
         }
+        is_late || self.is_beyond_limits(time)
     }
 
     /// Returns whether the job is due at this `time`, and was beyond its limits when its last attempt started.
@@ -143,12 +149,18 @@ impl<'a> JobState<'a> {
         schedule.limits.are_used_up(count) || schedule.limits.is_closed(time, self.now)
     }
 
-    /// Returns whether a holder is the first attempt since the job was due, and is within its `--max-run`.
-    fn is_timely_first_attempt(self, holder: &Holder) -> bool {
-        let Some(starts) = self.starts().filter(|starts| starts.fence == holder.fence) else { return false };
-        let Some(max_run) = starts.max_run_ms.map(Duration::from_millis) else { return false };
+    /// Returns whether the first attempt since the job was due runs within its `--max-run`.
+    fn has_timely_first_attempt(self) -> bool {
+        let Some(((holder, max_run), starts)) = self.limited_attempt().zip(self.starts()) else { return false };
         let is_for_due_time = starts.passed_over == 0 || Some(starts.time) <= self.due();
         starts.count == 1 && is_for_due_time && self.now.since(holder.granted_at) <= max_run
+    }
+
+    /// Returns the running attempt and its `--max-run`, if it has that limit.
+    pub(super) fn limited_attempt(self) -> Option<(&'a Holder, Duration)> {
+        let holder = self.running_attempt()?;
+        let starts = self.starts().filter(|starts| starts.fence == holder.fence)?;
+        Some((holder, Duration::from_millis(starts.max_run_ms?)))
     }
 
     /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.
@@ -165,6 +177,13 @@ impl<'a> JobState<'a> {
     pub(crate) fn last_failure(self) -> Option<&'a Event> {
         let succeeded = self.success().map(|success| success.end.fence);
         self.last_end().filter(|end| !end.is_success() && Some(end.fence) > succeeded)
+    }
+
+    /// Returns [`Self::last_failure`] unless it is dismissed, or from before the job was due.
+    pub(crate) fn due_failure(self) -> Option<&'a Event> {
+        let end = self.last_failure().filter(|end| !self.is_dismissed_after(Some(end)))?;
+        // The clock of its host may be ahead.
+        (self.due()?.since(end.at) <= MAX_AHEAD).then_some(end)
     }
 
     /// Returns the last attempt of a scheduled run.
@@ -230,6 +249,11 @@ impl<'a> JobState<'a> {
         // A newer build does the work of a superseded one.
         let is_skip = |run: &&RefusedRun| run.is_setback() && run.skip_reason() != SkipReason::Superseded;
         self.record.refused_runs().iter().filter(is_skip).filter(|run| run.info.is_of_run())
+    }
+
+    /// Returns whether the job has had no attempt since it was due.
+    pub(super) fn is_unstarted(self) -> bool {
+        self.due_starts().is_none() && self.running_attempt().is_none()
     }
 
     /// Returns whether a host has tried to run the job since it was due.

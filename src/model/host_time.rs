@@ -42,8 +42,14 @@ impl HostTime {
     }
 
     /// Returns the start of the first minute after this moment.
-    pub(crate) const fn next_minute(self) -> Self {
-        const MINUTE: u64 = 60_000_000;
-        Self(Timestamp::from_micros((self.0.micros() / MINUTE + 1).saturating_mul(MINUTE)))
+    pub(crate) fn next_minute(self) -> Self {
+        self.next_step(Duration::from_secs(60), Duration::ZERO)
+    }
+
+    /// Returns the first moment after this one that is `offset` past a multiple of `step`.
+    pub(crate) fn next_step(self, step: Duration, offset: Duration) -> Self {
+        let step = Timestamp::default().after(step).micros();
+        let steps = self.0.before(offset).micros() / step + 1;
+        Self(Timestamp::from_micros(steps.saturating_mul(step)).after(offset))
     }
 }

@@ -88,9 +88,9 @@ impl Key {
         Self(format!("{TRIAL_PREFIX}{number}"))
     }
 
-    /// Returns the key that a host holds while it sends the alarm for a `job`. Two jobs with the same one only take turns.
-    pub(crate) fn of_alarm(job: &Self) -> Self {
-        Self(format!("{ALARM_PREFIX}{}", crc32fast::hash(job.0.as_bytes())))
+    /// Returns the key that a host holds while it sends the alarms with this `name`. Two names with one key only take turns.
+    pub(crate) fn of_alarm(name: &[u8]) -> Self {
+        Self(format!("{ALARM_PREFIX}{}", crc32fast::hash(name)))
     }
 
     /// Returns whether dlock uses the key for itself, so that no list shows it and no pattern includes it.

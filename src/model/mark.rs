@@ -37,6 +37,14 @@ pub(crate) enum MarkName<'a> {
     AlarmFor,
     /// The moment of the last alarm.
     AlarmAt,
+    /// The fence of the last failed attempt that an alarm has told of.
+    AlarmAfter,
+    /// The moment of the last alarm that was a reminder.
+    Reminded,
+    /// The moment of the last alarm whose job had a recovery command.
+    RecoveryPromised,
+    /// The moment up to which the alarms have had their recovery, or get none.
+    AlarmClosed,
 
     /// The first scheduled time since the last start whose window a run has missed.
     Late,
@@ -72,6 +80,10 @@ impl fmt::Display for MarkName<'_> {
             Self::Passed { host } => write!(f, "passed {host}"),
             Self::AlarmFor => f.write_str("alarm for"),
             Self::AlarmAt => f.write_str("alarm at"),
+            Self::AlarmAfter => f.write_str("alarm after"),
+            Self::Reminded => f.write_str("reminded"),
+            Self::RecoveryPromised => f.write_str("recovery promised"),
+            Self::AlarmClosed => f.write_str("alarm closed"),
             Self::Late => f.write_str("late"),
             Self::WindowNotMet => f.write_str("window not met"),
             Self::OtherSchedule { expression, zone } => write!(f, "schedule {expression} {zone}"),

@@ -1,6 +1,6 @@
 //! The architecture: which module may import which, and which folders there are. `src/lib.rs` describes it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -231,6 +231,29 @@ fn backends_do_not_know_each_other() {
         }
         assert!(!source.text.contains("RecordStore"), "{} uses the layer above it", source.path);
     }
+}
+
+#[test]
+fn the_files_of_the_loop_do_not_import_each_other_in_a_circle() {
+    let mut files = BTreeMap::new();
+    for Source { path, text } in sources() {
+        let Some(name) = path.strip_prefix("command/cron/").and_then(|name| name.strip_suffix(".rs")) else { continue };
+        let is_word = |c: char| c.is_ascii_lowercase() || c == '_';
+        let names_after = |rest: &str| -> Vec<String> {
+            let list = rest.strip_prefix('{').and_then(|list| list.split('}').next());
+            let first = rest.split(|c| !is_word(c)).next();
+            list.or(first).unwrap_or_default().split(',').map(|name| name.trim().to_owned()).collect()
+        };
+        let used: BTreeSet<String> = text.split("super::").skip(1).flat_map(names_after).collect();
+        files.insert(name.to_owned(), used);
+    }
+    files.remove("mod").expect("the folder has that file");
+    let names: BTreeSet<String> = files.keys().cloned().collect();
+    assert!(files.values().all(|used| used.is_subset(&names)), "a file uses an item of mod.rs: {files:#?}");
+    while let Some(leaf) = files.iter().find(|(_, used)| !used.iter().any(|name| files.contains_key(name))) {
+        files.remove(&leaf.0.clone());
+    }
+    assert!(files.is_empty(), "these files are in a circle, or use one: {files:#?}");
 }
 
 #[test]

@@ -1,39 +1,27 @@
-//! A child of the loop that runs an alarm command once. For a job, it holds a lock meanwhile, and notes the alarm in the store.
+//! A child of the loop that sends one notification. For jobs, it holds a lock meanwhile, and notes the message in their records.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::process::{self, Command};
-use std::slice;
-use std::sync::mpsc;
+use std::io;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
-use nix::sys::memfd::{MFdFlags, memfd_create};
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::{Pid, setsid};
+use nix::unistd::setsid;
 use serde::{Deserialize, Serialize};
 
-use super::alarms::{Notification, Subject};
-use super::job_output::JobOutput;
+use super::alarm_command::{AlarmCommand, MAX_RUN};
+use super::alarm_text::{Sender, Text};
 use super::jobs::{Job, Jobs};
-use super::runs::set_variables;
-use super::{fork, probe};
+use super::notification::{Notification, Subject};
+use super::{fork, records};
 use crate::codes::log_error;
 use crate::command::lease::acquire::{effective_ttl, hidden_request, new_id};
 use crate::command::retry;
-use crate::command::view::messages;
-use crate::config;
+use crate::command::view::many_keys::change_each;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
-use crate::job::{JobState, Sent};
+use crate::job::{JobState, Message};
 use crate::model::{AcquireResult, JobNote, Key, Timestamp, WaitMode};
-use crate::store::Store;
-use crate::{output, signal};
-
-/// How long the command may run.
-const MAX_RUN: Duration = Duration::from_secs(60);
+use crate::store::{Store, StoreError};
 
 /// How long the lock lasts. Nothing renews it.
 const TTL: Duration = Duration::from_secs(75);
@@ -41,8 +29,13 @@ const TTL: Duration = Duration::from_secs(75);
 /// How a try has ended.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Delivery {
-    Sent,
-    /// Another host has sent the alarm.
+    Sent {
+        /// The moment by the store's clock, if the process has used the store.
+        at: Option<Timestamp>,
+        /// The places of the jobs that it has left out.
+        needless: BTreeSet<usize>,
+    },
+    /// Another host has sent the notification, or it is no longer true.
     Needless,
     /// Another host is sending it.
     Busy,
@@ -56,9 +49,10 @@ pub(super) struct Receipt {
     pub(super) has_store_failed: bool,
 }
 
-/// How to send an alarm.
+/// How to send a notification.
 #[derive(Clone, Copy)]
-pub(super) struct SendOptions {
+pub(super) struct SendOptions<'a> {
+    pub(super) sender: &'a Sender,
     pub(super) has_prefix: bool,
     /// Whether to try the store. A server may lock an account after a few refused logins.
     pub(super) may_log_in: bool,
@@ -69,143 +63,159 @@ pub(super) fn longest_life(jobs: &Jobs) -> Duration {
     jobs.settings.store_timeout.value.saturating_mul(4).saturating_add(MAX_RUN * 2)
 }
 
-/// Forks the process that hands a `notification` to the alarm command of a `job`.
+/// Forks the process that hands a `notification` to the command of a `job`.
 pub(super) fn start(
     jobs: &Jobs,
     job: &Job,
     notification: &Notification,
+    is_retry: bool,
     options: SendOptions,
 ) -> io::Result<fork::Child> {
     fork::start(c"lock-alarm", |send: &dyn Fn(Receipt)| {
         // Ctrl-C at a terminal must reach only the loop. This fails only for the leader of a group.
         let _ = setsid();
-        let mut alarm = Alarm { jobs, job, notification, has_prefix: options.has_prefix, output: None };
-        let shared = match notification.subject {
-            Subject::Job { time, .. } if options.may_log_in => Some(alarm.send_once(time)),
-            _ => None,
+        let mut sending = Sending {
+            jobs,
+            job,
+            by_key: jobs.all.iter().map(|job| (&job.key, job)).collect(),
+            notification,
+            sender: options.sender,
+            is_retry,
+            command: AlarmCommand::new(options.has_prefix),
         };
+        let shared = (options.may_log_in && !notification.messages().is_empty()).then(|| sending.send_once());
         let has_store_failed = matches!(shared, Some(Err(_)));
         // A second alarm does less harm than none.
-        let shared = shared.and_then(|result| result.inspect_err(|error| alarm.warn_of_repetition(&error.error)).ok());
-        send(Receipt { delivery: shared.unwrap_or_else(|| alarm.send(false)), has_store_failed });
-        // The command may have left a process that still delivers the alarm.
-        if let Some(output) = alarm.output {
-            output.drain();
-        }
+        let shared =
+            shared.and_then(|result| result.inspect_err(|error| sending.warn_of_repetition(&error.error)).ok());
+        send(Receipt { delivery: shared.unwrap_or_else(|| sending.send(Review::default())), has_store_failed });
+        sending.command.finish();
     })
 }
 
-struct Alarm<'a> {
+struct Sending<'a> {
     jobs: &'a Jobs,
     job: &'a Job,
+    by_key: BTreeMap<&'a Key, &'a Job>,
     notification: &'a Notification,
-    has_prefix: bool,
-    output: Option<JobOutput>,
+    sender: &'a Sender,
+    is_retry: bool,
+    command: AlarmCommand,
 }
 
-impl Alarm<'_> {
-    /// Sends the alarm under its lock, or without one that the store refuses. After an error, the command has not run.
-    fn send_once(&mut self, time: Timestamp) -> Result<Delivery, ExitError> {
+/// What the records say under the lock. By default, nothing is known.
+#[derive(Default)]
+struct Review {
+    at: Option<Timestamp>,
+    needless: BTreeSet<usize>,
+    /// The jobs that have succeeded since their alarms were raised.
+    succeeded: BTreeSet<Key>,
+}
+
+impl<'a> Sending<'a> {
+    /// Sends the notification under its lock, or without one that the store refuses. After an error, the command has not run.
+    fn send_once(&mut self) -> Result<Delivery, ExitError> {
         log::set_max_level(log::LevelFilter::Error);
         let settings = &self.jobs.settings;
-        let store = &*probe::open_again(settings)?;
-        let lock = Key::of_alarm(&self.job.key);
+        let store = &*records::open_again(settings)?;
+        let lock = if self.is_group() { self.lock_of_group() } else { Key::of_alarm(self.job.key.as_str().as_bytes()) };
         let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
         let result = match retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT)) {
             Ok(AcquireResult::Granted(_)) => {
-                let result = self.send_unless_sent(store, time);
+                let result = self.send_unless_sent(store);
                 // The lease ends by itself, too.
                 let _ = store.release(&lock, request.level, None, REQUEST_TIMEOUT);
                 result
             }
             Ok(_) => Ok(Delivery::Busy),
-            Err(error) if error.is_temporary() => Err(error.into()),
-            Err(error) => self.send_unless_sent(store, time).inspect(|_| self.warn_of_repetition(&error)),
+            Err(error) if error.is_temporary() => Err(error),
+            Err(error) => self.send_unless_sent(store).inspect(|_| self.warn_of_repetition(&error)),
         };
         store.close();
-        result
+        Ok(result?)
     }
 
-    /// Sends the alarm, unless a host has done that for this scheduled `time` or within an hour.
-    fn send_unless_sent(&mut self, store: &dyn Store, time: Timestamp) -> Result<Delivery, ExitError> {
-        let (settings, key) = (&self.jobs.settings, &self.job.key);
-        let (mut records, clocks) = retry(settings, store, || probe::read(store, slice::from_ref(key)))?;
-        let record = records.remove(0)?;
-        let state = JobState::of(&record, clocks.store);
-        let sent = Sent { time, at: clocks.store };
-        if !Sent::of(state).allows(sent) {
+    const fn is_group(&self) -> bool {
+        matches!(self.notification.subject, Subject::Group(_))
+    }
+
+    /// Returns the lock for all groups with the alarm command of the job. The hosts may have found different jobs.
+    fn lock_of_group(&self) -> Key {
+        Key::of_alarm(self.job.notifier(false).unwrap_or_default().as_encoded_bytes())
+    }
+
+    /// Sends the messages that the records still call for, and notes them there.
+    fn send_unless_sent(&mut self, store: &dyn Store) -> Result<Delivery, StoreError> {
+        // Another host may be half-way through the marks of a group that has this job.
+        if matches!(self.notification.subject, Subject::Job(Message::Alarm(alarm)) if alarm.is_unstarted)
+            && let Ok(Some(lock)) = store.inspect_head(&self.lock_of_group())
+            && !lock.holders.is_empty()
+        {
+            return Ok(Delivery::Busy);
+        }
+        let review = self.review(store)?;
+        let sent = self.messages(&review).map(|(job, message)| {
+            (job.key.clone(), message.sent(review.at.unwrap_or_default(), self.notification.sequel(job)))
+        });
+        let sent: Vec<_> = sent.collect();
+        if sent.is_empty() {
             return Ok(Delivery::Needless);
         }
-        let delivery = self.send(state.success().is_some_and(|success| success.occurrence.time >= time));
-        let note = |note| retry(settings, store, || store.note_job(key, &note, REQUEST_TIMEOUT)).map(drop);
-        if matches!(delivery, Delivery::Sent)
-            && let Err(error) = sent.marks().map(JobNote::Mark).into_iter().try_for_each(note)
-        {
-            self.warn_of_repetition(&error);
+        let delivery = self.send(review);
+        if matches!(delivery, Delivery::Sent { .. }) {
+            let results = change_each(&self.jobs.settings, store, &sent, &|key, sent| {
+                sent.marks().try_for_each(|mark| store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).map(drop))
+            });
+            results.into_iter().find_map(Result::err).inspect(|error| self.warn_of_repetition(error));
         }
         Ok(delivery)
     }
 
+    /// Reads the records of the jobs. A record that cannot be read keeps its message.
+    fn review(&self, store: &dyn Store) -> Result<Review, StoreError> {
+        let mut review = Review::default();
+        let mut messages = self.notification.messages().iter().enumerate();
+        for keys in self.notification.keys.chunks(records::KEYS_AT_ONCE) {
+            let (records, clocks) = retry(&self.jobs.settings, store, || records::read(store, keys))?;
+            review.at = Some(clocks.store);
+            for (record, (index, message)) in records.iter().zip(&mut messages) {
+                let Ok(record) = record else { continue };
+                let Some(alarm) = self.by_key.get(&record.key).and_then(|job| job.alarm.as_ref()) else { continue };
+                let job = JobState::of(record, clocks.store).with_grace(alarm.rule.grace);
+                if !message.is_needed(job, self.is_retry) {
+                    review.needless.insert(index);
+                }
+                if matches!(message, Message::Alarm(_)) && message.has_succeeded(job) {
+                    review.succeeded.insert(record.key.clone());
+                }
+            }
+        }
+        Ok(review)
+    }
+
+    /// Returns the messages that are needed, unless their jobs have left the file.
+    fn messages(&self, review: &Review) -> impl Iterator<Item = (&'a Job, Message)> {
+        let all = self.notification.keys.iter().zip(self.notification.messages()).enumerate();
+        let needed = all.filter(|(index, _)| !review.needless.contains(index));
+        needed.filter_map(|(_, (key, message))| Some((*self.by_key.get(key)?, *message)))
+    }
+
     fn warn_of_repetition(&self, error: &dyn Display) {
-        log_error!(AlarmFailed, "the alarm for '{}' may come from several hosts: {error:#}", self.job.key);
+        log_error!(AlarmFailed, "{} may come from several hosts: {error:#}", self.notification.name());
     }
 
-    fn send(&mut self, has_succeeded: bool) -> Delivery {
-        match self.run(has_succeeded) {
-            Ok(()) => Delivery::Sent,
-            Err(error) => Delivery::Failed(output::redact(&format!("{error:#}"))),
-        }
-    }
-
-    /// Runs the command, and fails unless it exits with 0 in time.
-    fn run(&mut self, has_succeeded: bool) -> anyhow::Result<()> {
-        let mut command = self.command(has_succeeded).context("cannot prepare its input")?;
-        let spawn = || command.spawn().map_err(|error| ExitError::os("cannot start its shell", &error));
-        let name = self.has_prefix.then(|| "alarm".into());
-        let (output, child) = JobOutput::capture(name, spawn).map_err(|it| it.error)?;
-        let output = self.output.insert(output);
-        output.prepare().map_err(|it| it.error)?;
-        output.begin();
-        let status = wait(child);
-        output.flush();
-        match status?.map(|status| (status.code(), status.signal())) {
-            Some((Some(0), _)) => Ok(()),
-            Some((Some(code), _)) => bail!("exit {code}"),
-            Some((None, signal)) => bail!("signal {}", signal.unwrap_or_default()),
-            None => bail!("it was killed after {}", messages::span(MAX_RUN)),
-        }
-    }
-
-    fn command(&self, has_succeeded: bool) -> io::Result<Command> {
-        let Self { jobs, job, notification, .. } = *self;
-        // With a pipe, a command that reads nothing would block this process.
-        let mut input = File::from(memfd_create(c"alarm", MFdFlags::MFD_CLOEXEC)?);
-        input.write_all(notification.text(has_succeeded).as_bytes())?;
-        input.rewind()?;
-        let mut command = Command::new(&job.command[0]);
-        command.arg("-c").args(job.alarm.as_ref().map(|alarm| &alarm.command)).stdin(input).process_group(0);
-        command.envs(jobs.variables_of(job));
-        let (key, scheduled) = match notification.subject {
-            Subject::Job { time, .. } => (job.key.to_string(), job.timetable().calendar.format(time)),
-            _ => (format!("dlock@{}", config::info(None, None).host), String::new()),
+    fn send(&mut self, review: Review) -> Delivery {
+        let text = if self.is_group() {
+            self.sender.of_group(&self.messages(&review).collect::<Vec<_>>(), &review.succeeded)
+        } else if review.succeeded.contains(&self.job.key) {
+            self.notification.text.clone().after_success()
+        } else {
+            self.notification.text.clone()
         };
-        set_variables(&mut command, jobs.settings.for_command());
-        command
-            .env("DLOCK_KEY", key)
-            .env("DLOCK_SCHEDULED", scheduled)
-            .env("DLOCK_REASON", notification.subject.word());
-        Ok(command)
+        let text = if self.is_retry { Text::for_retry(text) } else { text };
+        match self.command.run(self.jobs, self.job, self.notification, &text) {
+            Ok(()) => Delivery::Sent { at: review.at, needless: review.needless },
+            Err(why) => Delivery::Failed(why),
+        }
     }
-}
-
-/// Waits for a command. Returns `None` after it has killed the command's group, because [`MAX_RUN`] is over.
-fn wait(mut child: process::Child) -> io::Result<Option<process::ExitStatus>> {
-    let group = Pid::from_raw(child.id().cast_signed());
-    let (sender, ended) = mpsc::channel();
-    signal::spawn("alarm", move || drop(sender.send(child.wait())))?;
-    if let Ok(status) = ended.recv_timeout(MAX_RUN) {
-        return status.map(Some);
-    }
-    killpg(group, Signal::SIGKILL)?;
-    Ok(None)
 }

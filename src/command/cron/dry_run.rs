@@ -6,9 +6,10 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use super::file::CrontabFile;
-use super::jobs::{self, ALARM, Job, Jobs};
+use super::jobs::{self, Job, Jobs};
 use super::outage::about_record;
-use super::probe;
+use super::records;
+use super::variables::{ALARM, RECOVERY};
 use crate::child::Program;
 use crate::cli::args;
 use crate::command::run::{Search, check_program, check_report_file};
@@ -83,9 +84,9 @@ fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
         FileBackend::check_rights(directory)?;
     }
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
-    for part in jobs.all.chunks(probe::KEYS_AT_ONCE) {
+    for part in jobs.all.chunks(records::KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|job| job.key.clone()).collect();
-        let (records, clocks) = retry(settings, store, || probe::read(store, &keys))?;
+        let (records, clocks) = retry(settings, store, || records::read(store, &keys))?;
         for (job, record) in part.iter().zip(records) {
             table.push(row(job, &record.map_err(|error| about_record(&job.key, error))?, clocks));
         }
@@ -119,13 +120,13 @@ fn check_command(jobs: &Jobs, job: &Job) -> Result<(), ExitError> {
     check_text(jobs, job, job.command[2].clone())
 }
 
-/// Returns the lines whose alarm command cannot be started for one of their jobs.
+/// Returns the lines whose alarm command or recovery command cannot be started for one of their jobs.
 fn check_alarms(jobs: &Jobs) -> BTreeMap<usize, ExitError> {
-    let fault = |job: &Job| {
-        let fault = check_text(jobs, job, job.alarm.as_ref()?.command.clone()).err()?;
-        Some((jobs.variables.iter().rfind(|it| it.name == ALARM && it.line < job.number)?.line, fault))
+    let fault = |job: &Job, variable: &str| {
+        let fault = check_text(jobs, job, job.notifier(variable == RECOVERY)?.into()).err()?;
+        Some((jobs.line_of(variable, job)?, fault))
     };
-    jobs.all.iter().filter_map(fault).collect()
+    jobs.all.iter().flat_map(|job| [fault(job, ALARM), fault(job, RECOVERY)]).flatten().collect()
 }
 
 /// Fails if the shell of a job, or the first program in a `text` for that shell, cannot be started.

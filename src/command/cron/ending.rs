@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::runs::Runs;
-use super::tell;
+use super::tell::tell;
 use crate::child::SAME_SENDER;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_warn};

@@ -6,15 +6,18 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
+use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use nix::unistd::{ForkResult, Pid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::scheduler::SIGNALS;
 use crate::command::catch_bugs;
 use crate::exit::ExitStatus;
 use crate::os::channel;
 use crate::{signal, sys};
+
+/// The signals that the loop handles.
+pub(super) const SIGNALS: [Signal; 5] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGCHLD];
 
 /// A child, as the loop sees it.
 pub(super) struct Child {

@@ -18,8 +18,9 @@ pub(super) struct JobOptions {
     retry_after: String,
     store_timeout: Option<String>,
     replaces: bool,
-    /// The value of `--grace`. It is for the alarm, and a run has no such option.
+    /// These two are for the alarm. A run has no such options.
     pub(super) grace: Option<String>,
+    pub(super) alarm_after: Option<String>,
     /// The options that `dlock cron` only passes on.
     others: Vec<GivenOption>,
 }
@@ -46,6 +47,7 @@ impl JobOptions {
             store_timeout: global.store_timeout.clone(),
             replaces: false,
             grace: None,
+            alarm_after: None,
             others: Vec::new(),
         };
         for GivenOption { name, value } in given {
@@ -56,6 +58,7 @@ impl JobOptions {
                 ("store-timeout", value) => options.store_timeout = value,
                 ("replace", _) => options.replaces = true,
                 ("grace", value) => options.grace = value,
+                ("alarm-after", value) => options.alarm_after = value,
                 (name, value) => options.others.push(GivenOption { name, value }),
             }
         }

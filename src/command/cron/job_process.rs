@@ -14,10 +14,12 @@ use nix::sys::signal::Signal;
 use nix::unistd::{dup2_stdin, setsid};
 use serde::{Deserialize, Serialize};
 
+use super::alarm_text;
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
 use super::outage::Trouble;
-use super::{alarm_text, tell};
+use super::records::check_store;
+use super::tell::tell;
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
@@ -25,7 +27,7 @@ use crate::command::run::{self, Plan, Run, RunReport, Stop, Supervision};
 use crate::command::view::messages;
 use crate::config;
 use crate::config::settings::Settings;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::Finding;
 use crate::model::Fence;
@@ -120,15 +122,6 @@ impl Order {
         let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
         Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), self.look, report)
     }
-}
-
-/// Fails if a file with the URL names another store than at the start of the loop. Both stores would run each job.
-pub(super) fn check_store(wanted: &str, found: &str) -> Result<(), ExitError> {
-    if wanted == found {
-        return Ok(());
-    }
-    let message = format!("the configuration names {found} in place of {wanted} now; change it back, or restart dlock");
-    Err(ExitError::new(Code::Config, message))
 }
 
 /// Returns whether a loop has started this run.

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::Duration;
 
+use super::file::CrontabFile;
 use super::job_options::{JobOptions, Purpose};
 use super::slips::{self, Slips};
+use super::variables::{ALARM, OPTIONS, RECOVERY};
 use crate::cli::args;
 use crate::cli::parser::{GivenOption, JobParser};
 use crate::command::run::Search;
@@ -14,16 +15,10 @@ use crate::command::view::job_state;
 use crate::config::settings::Settings;
 use crate::config::{self, CRON_TZ, Overrides, RunOptions};
 use crate::crontab::{self, Crontab, Entry, Remark, Variable};
-use crate::exit::ExitError;
-use crate::job::{Line, OnBusy, Rule, Timetable};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::job::{AlarmRule, Line, MARGIN, OnBusy, Rule, Timetable};
 use crate::model::Key;
-use crate::output;
-
-/// The variable with the default options for the jobs below it.
-pub(super) const OPTIONS: &str = "DLOCK_OPTIONS";
-
-/// The variable with the alarm command for the jobs below it.
-pub(super) const ALARM: &str = "DLOCK_ALARM";
+use crate::output::{self, Level};
 
 /// The most bytes in the variables of one job. They reach its command in two messages of limited size.
 const MAX_VARIABLES: usize = 16 << 10;
@@ -45,7 +40,7 @@ pub(super) struct Job {
     /// Whether its name has `%H`, so that each host has a job of its own.
     pub(super) is_per_host: bool,
     /// The keys of `--also`.
-    also: Vec<Key>,
+    pub(super) also: Vec<Key>,
     /// The number of its line.
     pub(super) number: usize,
     options: JobOptions,
@@ -56,15 +51,14 @@ pub(super) struct Job {
     /// The name of the zone, unless that is the local one.
     pub(super) zone: Option<String>,
     pub(super) line: Line,
-    pub(super) alarm: Option<Alarm>,
+    pub(super) alarm: Option<JobAlarm>,
 }
 
-/// What the loop does if a job has no success.
-pub(super) struct Alarm {
-    /// The text for the job's shell.
-    pub(super) command: OsString,
-    /// How long after its scheduled time the job may take to succeed.
-    pub(super) grace: Duration,
+/// What the loop does if a job is overdue. The commands are texts for the job's shell.
+pub(super) struct JobAlarm {
+    command: OsString,
+    recovery: Option<OsString>,
+    pub(super) rule: AlarmRule,
 }
 
 /// What a crontab has turned out to be. Errors and warnings are in the order of their lines.
@@ -73,6 +67,8 @@ pub(super) struct Reading {
     pub(super) jobs: Option<Jobs>,
     pub(super) errors: Vec<Remark>,
     pub(super) warnings: Vec<Remark>,
+    /// Whether the file names another store than the loaded jobs have. That is one of its errors.
+    pub(super) has_other_store: bool,
 }
 
 /// The state of the file at one line.
@@ -88,6 +84,20 @@ struct Reader<'a> {
     /// The line of each name.
     names: BTreeMap<Key, usize>,
     slips: Slips,
+}
+
+/// Returns the jobs in the `text` of a file, and its warnings, which are printed. If it has errors, prints those and returns the exit status.
+pub(super) fn load(file: &CrontabFile, text: &[u8], global: &args::Global) -> Result<(Jobs, Vec<Remark>), ExitStatus> {
+    let reading = read(text, global, None);
+    file.report(&reading.warnings, Level::Warn);
+    file.report(&reading.errors, Level::Error);
+    match reading.jobs {
+        Some(jobs) if reading.errors.is_empty() => {
+            file.warn_of_readers(&jobs.overrides);
+            Ok((jobs, reading.warnings))
+        }
+        _ => Err(Code::Config.into()),
+    }
 }
 
 /// Reads the `text` of a crontab. After the first time, it must have the store of the `loaded` jobs.
@@ -117,6 +127,12 @@ pub(super) fn read(text: &[u8], global: &args::Global, loaded: Option<&Jobs>) ->
         store_line = if store_line == 0 { *line } else { store_line };
     }
     let found = find_store(global, &overrides, loaded).map_err(|why| errors.push(Remark::new(store_line, why))).ok();
+    let identity = |settings: &Settings| settings.store.value.identity();
+    let has_other_store = found.as_ref().zip(loaded).is_some_and(|(new, old)| identity(new) != identity(&old.settings));
+    if has_other_store {
+        let message = "the file names another store now; to change the store, stop dlock on all hosts first";
+        errors.push(Remark::new(store_line, message));
+    }
 
     // Without a store, the other settings are unknown. The defaults still find most errors in the jobs.
     let mut reader = Reader::new(global, found.clone().unwrap_or_else(Settings::defaults));
@@ -137,7 +153,12 @@ pub(super) fn read(text: &[u8], global: &args::Global, loaded: Option<&Jobs>) ->
     errors.sort();
     errors.dedup();
     warnings.sort();
-    Reading { jobs: found.map(|settings| Jobs { settings, overrides, all, variables }), errors, warnings }
+    Reading {
+        jobs: found.map(|settings| Jobs { settings, overrides, all, variables }),
+        errors,
+        warnings,
+        has_other_store,
+    }
 }
 
 /// Returns the settings with the store for a file that has these variables.
@@ -151,9 +172,6 @@ fn find_store(global: &args::Global, overrides: &Overrides, loaded: Option<&Jobs
         return Err("no store is named, and with its default directory each host would run each job; write \
                     'DLOCK_STORE=URL' before the first job, or 'DLOCK_STORE=file:DIR' for a single host"
             .into());
-    }
-    if loaded.is_some_and(|loaded| loaded.settings.store.value.identity() != settings.store.value.identity()) {
-        return Err("the file names another store now; to change the store, stop dlock on all hosts first".into());
     }
     Ok(settings)
 }
@@ -258,15 +276,26 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the alarm of a job, or `None` if it has no alarm command.
-    fn alarm(&mut self, entry: &Entry, options: &JobOptions) -> Result<Option<Alarm>, ExitError> {
-        let grace = job_state::grace(options.grace.as_deref())?;
-        let Some(command) = self.variables.get(ALARM) else {
-            if options.grace.is_some() {
-                self.slips.note_idle_grace(entry);
+    fn alarm(&mut self, entry: &Entry, options: &JobOptions) -> Result<Option<JobAlarm>, ExitError> {
+        let grace = job_state::grace(options.grace.as_deref())?.max(MARGIN);
+        let after = options.alarm_after.as_deref().map(|text| config::parse_duration("--alarm-after", text));
+        let after = after.transpose()?.unwrap_or_default();
+        let command_in = |name| self.variables.get(name).filter(|command| !command.is_empty()).map(OsString::from);
+        let recovery = command_in(RECOVERY);
+        let Some(command) = command_in(ALARM) else {
+            // An empty value turns the alarm off on purpose.
+            if !self.variables.contains_key(ALARM) {
+                let given = [
+                    ("'--grace'", options.grace.is_some()),
+                    ("'--alarm-after'", options.alarm_after.is_some()),
+                    (RECOVERY, recovery.is_some()),
+                ];
+                given.iter().filter(|(_, is_given)| *is_given).for_each(|(name, _)| self.slips.note_idle(entry, name));
             }
             return Ok(None);
         };
-        Ok((!command.is_empty()).then(|| Alarm { command: command.into(), grace }))
+        let rule = AlarmRule { grace, after, has_recovery: recovery.is_some() };
+        Ok(Some(JobAlarm { command, recovery, rule }))
     }
 
     /// Returns the options of a job: its `own`, and those of `DLOCK_OPTIONS`.
@@ -280,7 +309,34 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// Returns the names of the jobs for each alarm command, or for each recovery command.
+pub(super) fn by_notifier<'a>(jobs: impl Iterator<Item = &'a Job>, is_recovery: bool) -> BTreeMap<&'a OsStr, Vec<Key>> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (job, command) in jobs.filter_map(|job| Some((job, job.notifier(is_recovery)?))) {
+        groups.entry(command).or_default().push(job.key.clone());
+    }
+    groups
+}
+
 impl Jobs {
+    /// Returns the names of the selected jobs, in groups whose alarms reach the same people.
+    ///
+    /// Any variable of the user may tell the command who they are.
+    pub(super) fn by_audience(&self, is_selected: impl Fn(&Job) -> bool) -> Vec<Vec<Key>> {
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for job in self.all.iter().filter(|job| job.alarm.is_some() && is_selected(job)) {
+            let mut variables = self.variables_of(job);
+            variables.retain(|name, _| ![OPTIONS, RECOVERY, CRON_TZ, "DLOCK_NOTE"].contains(name));
+            groups.entry(variables).or_default().push(job.key.clone());
+        }
+        groups.into_values().collect()
+    }
+
+    /// Returns the number of the line that sets the variable with this `name` for a job.
+    pub(super) fn line_of(&self, name: &str, job: &Job) -> Option<usize> {
+        Some(self.variables.iter().rfind(|variable| variable.name == name && variable.line < job.number)?.line)
+    }
+
     /// Returns the variables of the file that hold for a job.
     pub(super) fn variables_of<'a>(&'a self, job: &'a Job) -> BTreeMap<&'a str, &'a OsStr> {
         let above = self.variables.iter().take_while(|variable| variable.line < job.number);
@@ -293,6 +349,16 @@ impl Job {
     /// Returns the arguments of a run, beginning with `run`.
     pub(super) fn arguments(&self, purpose: Purpose) -> Vec<OsString> {
         self.options.arguments(&self.key, &self.command, purpose)
+    }
+
+    /// Returns its recovery command, or else its alarm command.
+    pub(super) fn notifier(&self, is_recovery: bool) -> Option<&OsStr> {
+        let alarm = self.alarm.as_ref()?;
+        if is_recovery { alarm.recovery.as_deref() } else { Some(&alarm.command) }
+    }
+
+    pub(super) fn alarm_rule(&self) -> Option<AlarmRule> {
+        self.alarm.as_ref().map(|alarm| alarm.rule)
     }
 
     /// Returns its own key, and those of `--also`.

@@ -1,30 +1,43 @@
 //! Logs what a look has found besides its work: a changed schedule, and the times that get no run.
 
 use super::jobs::Job;
-use super::tell;
+use super::tell::tell;
 use crate::codes::{MessageCode, log_error, log_info};
 use crate::job::{Look, Notice};
 use crate::model::Schedule;
 use crate::output::{self, Level};
 
-/// Logs a look whose writes are made. `stored` is the schedule that the record had before.
-pub(super) fn log(job: &Job, look: &Look, stored: Option<&Schedule>) {
+/// Logs that the schedule of a job has replaced the `stored` one, unless both have the same times.
+pub(super) fn log_change(job: &Job, stored: &Schedule, look: Option<&Look>) {
+    let calendar = &job.timetable().calendar;
+    if calendar.equals(stored) {
+        return;
+    }
+    // Each notice tells the next run, too.
+    let next_run = look.filter(|look| look.notices.is_empty()).map(|look| next_run(job, look));
+    let message = format!(
+        "'{}' has the schedule '{}' in {} now, in place of '{}' in {} from {}{}",
+        job.key,
+        calendar.expression(),
+        calendar.zone(),
+        stored.expression,
+        stored.zone,
+        stored.host,
+        next_run.unwrap_or_default()
+    );
+    tell(MessageCode::OtherSchedule, &message);
+}
+
+fn next_run(job: &Job, look: &Look) -> String {
+    let calendar = &job.timetable().calendar;
+    look.next_run.map(|time| format!("; its next run is at {}", calendar.format(time))).unwrap_or_default()
+}
+
+/// Logs a look whose writes are made.
+pub(super) fn log(job: &Job, look: &Look) {
     let key = &job.key;
     let calendar = &job.timetable().calendar;
-    let next_run =
-        look.next_run.map(|time| format!("; its next run is at {}", calendar.format(time))).unwrap_or_default();
-    if let Some(stored) = stored.filter(|stored| look.schedule.is_some() && !calendar.equals(stored)) {
-        let message = format!(
-            "'{key}' has the schedule '{}' in {} now, in place of '{}' in {} from {}{}",
-            calendar.expression(),
-            calendar.zone(),
-            stored.expression,
-            stored.zone,
-            stored.host,
-            if look.notices.is_empty() { &next_run } else { "" }
-        );
-        tell(MessageCode::OtherSchedule, &message);
-    }
+    let next_run = next_run(job, look);
     if look.gives_head_start {
         log_info!(HeadStart, "'{key}' has failed on this host, so the other hosts go first");
     }

@@ -2,10 +2,11 @@
 //!
 //! The loop in [`scheduler`] has one thread and never uses the store, so nothing can block it. It has three kinds of children:
 //!
-//! - A [`probe`] reads the records of all jobs that may be due, over one connection, and stores new schedules.
+//! - A [`probe`] reads the records of the jobs that need a look or a poll, over one connection, and stores new schedules.
 //! - A [`job_process`] is a `dlock run --schedule` for one job that the probe has found due. It needs no loop once its command runs.
-//! - An [`alarm_process`] runs the command of `DLOCK_ALARM` once.
+//! - An [`alarm_process`] runs the command of `DLOCK_ALARM` or `DLOCK_RECOVERY` once.
 
+mod alarm_command;
 mod alarm_process;
 mod alarm_text;
 mod alarms;
@@ -19,24 +20,29 @@ mod job_options;
 mod job_output;
 mod job_process;
 mod jobs;
+mod login;
 mod look_log;
+mod notification;
 mod outage;
+mod outbox;
 mod probe;
+mod records;
 mod reload;
 mod runs;
 mod scheduler;
 mod slips;
 mod state;
+mod tell;
+mod variables;
 
 use self::file::CrontabFile;
 pub(super) use self::job_process::{is_job_of_loop, run_job};
-use self::jobs::Jobs;
 use super::run::Search;
 use super::view::messages;
 use crate::cli::args;
-use crate::codes::{MessageCode, log_warn};
-use crate::crontab::{self, Crontab, Remark};
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::codes::log_warn;
+use crate::crontab::{self, Crontab};
+use crate::exit::{ExitError, ExitStatus};
 use crate::output::{self, Level};
 
 /// Does what the options ask for with a crontab.
@@ -72,25 +78,4 @@ fn add_names(file: &CrontabFile) -> Result<ExitStatus, ExitError> {
         );
     }
     Ok(ExitStatus::OK)
-}
-
-/// Returns the jobs in the `text` of a file, and its warnings, which are printed. If it has errors, prints those and returns the exit status.
-fn load(file: &CrontabFile, text: &[u8], global: &args::Global) -> Result<(Jobs, Vec<Remark>), ExitStatus> {
-    let reading = jobs::read(text, global, None);
-    file.report(&reading.warnings, Level::Warn);
-    file.report(&reading.errors, Level::Error);
-    match reading.jobs {
-        Some(jobs) if reading.errors.is_empty() => {
-            file.warn_of_readers(&jobs.overrides);
-            Ok((jobs, reading.warnings))
-        }
-        _ => Err(Code::Config.into()),
-    }
-}
-
-/// Logs the work of the loop, unless the user gave `-q`.
-fn tell(code: MessageCode, message: &str) {
-    if log::log_enabled!(Level::Warn) {
-        output::print_always(Level::Info, code, message);
-    }
 }

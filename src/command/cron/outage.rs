@@ -14,9 +14,6 @@ use crate::model::{HostTime, Key};
 use crate::output::{self, Level};
 use crate::store::{ErrorKind, StoreError};
 
-/// The first delay after a refused login, and the longest one. A server may lock an account after a few refusals.
-pub(super) const LOGIN_DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(32 * 60)];
-
 /// An error that has kept a child of the loop from its work.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Trouble {
@@ -122,6 +119,10 @@ impl Outages {
     /// Returns whether the store itself is known to fail.
     pub(super) fn has_any(&self) -> bool {
         self.0.keys().any(Kind::is_of_store)
+    }
+
+    pub(super) fn has(&self, kind: &Kind) -> bool {
+        self.0.contains_key(kind)
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Kind, &mut Outage)> {

@@ -4,29 +4,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use super::alarms::{Report, Subject};
-use super::job_process::check_store;
+use super::alarm_text::{self, Text};
 use super::jobs::{Job, Jobs};
 use super::outage::{Trouble, about_record};
-use super::{alarm_text, competitors, fork, look_log};
+use super::records::{KEYS_AT_ONCE, open_again, read};
+use super::{competitors, fork, look_log};
 use crate::clock::{BootInstant, jitter};
-use crate::command::{open, retry};
+use crate::command::retry;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError};
-use crate::holder::{REQUEST_TIMEOUT, host_time};
-use crate::job::{Agenda, Clocks, Finding, JobState, Look, Lookout};
+use crate::holder::REQUEST_TIMEOUT;
+use crate::job::{Agenda, Clocks, Finding, JobState, Look, Poll, Polled, Poller};
 use crate::model::{JobNote, Key, MarkName, Record, Schedule};
-use crate::store::{ErrorKind, OpenMode, Store, StoreError};
-
-/// How many records are in memory at once.
-pub(super) const KEYS_AT_ONCE: usize = 500;
+use crate::store::{ErrorKind, Store, StoreError};
 
 /// For how much longer than `--store-timeout` a probe may be silent. Only a file system that hangs has no limit of its own.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
@@ -41,9 +37,9 @@ pub(super) struct Probe {
 /// A job for a probe.
 pub(super) struct Question<'a> {
     pub(super) job: &'a Job,
-    /// This is `None` if the look is only for the alarm.
+    /// This is `None` if the job needs only a poll.
     pub(super) agenda: Option<Agenda>,
-    pub(super) lookout: Option<Lookout>,
+    pub(super) poller: Poller,
     /// Whether the last look or run had an error. The probe then tries a write, too, so that not each run fails at that.
     pub(super) had_trouble: bool,
 }
@@ -59,13 +55,21 @@ pub(super) struct Health {
     pub(super) was_refused: bool,
 }
 
-/// A look that may need a write.
-struct Postponed<'a> {
+/// What a record means for its job, before the writes.
+struct Inspection<'a> {
     question: &'a Question<'a>,
-    look: Look,
-    /// The schedule that the record had.
+    look: Option<Look>,
+    /// The schedule that the record had, and the one to store.
     stored: Option<Box<Schedule>>,
-    report: Option<Box<Report>>,
+    schedule: Option<Schedule>,
+    report: Box<Report>,
+}
+
+/// The result of a poll, with the text of its message.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) poll: Poll,
+    pub(super) text: Option<Text>,
 }
 
 /// A message of a probe.
@@ -77,7 +81,7 @@ pub(super) enum Answer {
         key: Key,
         finding: Option<Finding>,
         asks: bool,
-        report: Option<Box<Report>>,
+        report: Box<Report>,
     },
     /// The record of this job cannot be read or written.
     Failed(Key, Trouble),
@@ -114,15 +118,6 @@ impl Probe {
     }
 }
 
-/// Opens the store of the loop with its present password.
-pub(super) fn open_again(settings: &Settings) -> Result<Arc<dyn Store>, ExitError> {
-    let mut settings = settings.clone();
-    let address = settings.read_store_again()?;
-    check_store(&settings.store.value.identity(), &address.identity())?;
-    settings.store.value = address;
-    open(&settings, OpenMode::Lock)
-}
-
 /// Answers the questions. Jobs that need no write come first, so that they start in time.
 fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answer)) -> Result<(), ExitError> {
     let settings = &jobs.settings;
@@ -145,28 +140,13 @@ fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answe
         let (records, clocks) = if health.is_outage { read()? } else { retry(settings, store, read)? };
         log::set_max_level(level);
         send(Answer::Connected);
+        let paused = paused_keys(store, part, &records, clocks);
         for (question, record) in part.iter().zip(records) {
-            let Question { job, agenda, had_trouble, .. } = question;
-            let record = match record {
-                Ok(record) => record,
-                Err(error) => {
-                    send(Answer::Failed(job.key.clone(), Trouble::of_record(&job.key, error)));
-                    continue;
-                }
-            };
-            let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
-            if let Some(look) = &mut look {
-                // After an error, the planned run reports it.
-                look.give_way_if(|| competitors::are_waiting(store, job, jobs).unwrap_or(true));
-            }
-            let stored = record.schedule.clone();
-            let report = report(question, record, look.as_ref(), clocks).map(Box::new);
-            match look {
-                None => send(Answer::Found { key: job.key.clone(), finding: None, asks: false, report }),
-                Some(look) if look.asks && look.schedule.is_none() && !had_trouble => {
-                    send(conclude(job, &look, None, report));
-                }
-                Some(look) => postponed.push(Postponed { question, look, stored, report }),
+            let key = &question.job.key;
+            match record.map(|record| Inspection::of(question, record, clocks, &paused, store, jobs)) {
+                Ok(inspection) if inspection.is_urgent() => send(inspection.conclude()),
+                Ok(inspection) => postponed.push(inspection),
+                Err(error) => send(Answer::Failed(key.clone(), Trouble::of_record(key, error))),
             }
         }
     }
@@ -175,33 +155,95 @@ fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answe
     Ok(())
 }
 
-/// Returns what a `record` means for the alarm of a job, once the `look` of its agenda has made its writes.
-fn report(question: &Question, mut record: Record, look: Option<&Look>, clocks: Clocks) -> Option<Report> {
-    let job = question.job;
-    let (mut lookout, alarm) = question.lookout.zip(job.alarm.as_ref())?;
-    let is_lost = lookout.find_loss(JobState::of(&record, clocks.store));
-    look.and_then(|look| look.schedule.as_ref()).inspect(|schedule| record.set_schedule(schedule));
-    let (sighting, fault) = lookout.look(&job.line, alarm.grace, &record, clocks);
-    let alarm = fault.map(|fault| {
-        let subject =
-            Subject::Job { time: fault.time, reason: fault.reason, failure: fault.failure.map(|end| end.fence) };
-        (subject, alarm_text::of_fault(job, JobState::of(&record, clocks.store), fault))
-    });
-    Some(Report { sighting, is_lost, alarm })
+/// Returns the paused keys among those of `--also`, for the jobs that are due and have an alarm.
+///
+/// A key that cannot be read counts as not paused. A needless alarm does less harm than none.
+fn paused_keys(
+    store: &dyn Store,
+    questions: &[Question],
+    records: &[Result<Record, StoreError>],
+    clocks: Clocks,
+) -> BTreeSet<Key> {
+    let mut keys = BTreeSet::new();
+    for (Question { job, .. }, record) in questions.iter().zip(records) {
+        let Ok(record) = record else { continue };
+        if job.alarm.is_some() && JobState::of(record, clocks.store).due().is_some_and(|due| due <= clocks.store) {
+            keys.extend(job.also.iter().cloned());
+        }
+    }
+    if keys.is_empty() {
+        return keys;
+    }
+    let records = store.inspect_all(&Vec::from_iter(keys)).unwrap_or_default().into_iter().flatten().flatten();
+    records.filter(|record| record.pauses().next().is_some()).map(|record| record.key).collect()
 }
 
-/// Makes the writes of these looks, and answers for them.
-fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Answer)) {
+impl<'a> Inspection<'a> {
+    fn of(
+        question: &'a Question,
+        mut record: Record,
+        clocks: Clocks,
+        paused: &BTreeSet<Key>,
+        store: &dyn Store,
+        jobs: &Jobs,
+    ) -> Self {
+        let Question { job, agenda, poller, .. } = *question;
+        let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
+        if let Some(look) = &mut look {
+            // After an error, the planned run reports it.
+            look.give_way_if(|| competitors::are_waiting(store, job, jobs).unwrap_or(true));
+        }
+        let stored = record.schedule.clone();
+        let has_paused_key = job.also.iter().any(|key| paused.contains(key));
+        let polled = Polled { line: &job.line, rule: job.alarm_rule(), clocks, look: look.as_ref(), has_paused_key };
+        let (poll, schedule) = poller.poll(polled, &mut record);
+        let text =
+            poll.message.map(|message| alarm_text::of_message(job, JobState::of(&record, clocks.store), message));
+        Self { question, look, stored, schedule, report: Box::new(Report { poll, text }) }
+    }
+
+    /// Returns whether the answer needs no write, and is that of a poll or starts a run.
+    fn is_urgent(&self) -> bool {
+        self.schedule.is_none() && !self.question.had_trouble && self.look.as_ref().is_none_or(|look| look.asks)
+    }
+
+    fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let key = &self.question.job.key;
+        if let Some(schedule) = &self.schedule {
+            store.set_schedule(key, schedule)?;
+        }
+        let needs_trial = self.question.had_trouble && self.schedule.is_none();
+        let trial = needs_trial.then(|| MarkName::WriteTest.at(store.now().micros()));
+        if let Some(mark) = self.look.as_ref().and_then(|look| look.mark.clone()).or(trial) {
+            store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
+        }
+        Ok(())
+    }
+
+    /// Logs what was found besides the work, and returns the answer.
+    fn conclude(self) -> Answer {
+        let Self { question: Question { job, .. }, look, stored, schedule, report } = self;
+        if let Some(replaced) = stored.filter(|_| schedule.is_some()) {
+            look_log::log_change(job, &replaced, look.as_ref());
+        }
+        look.as_ref().inspect(|look| look_log::log(job, look));
+        let asks = look.as_ref().is_some_and(|look| look.asks);
+        Answer::Found { key: job.key.clone(), finding: look.map(|look| look.finding), asks, report }
+    }
+}
+
+/// Makes the writes of these jobs, and answers for them.
+fn write_all(store: &dyn Store, mut postponed: Vec<Inspection>, send: &dyn Fn(Answer)) {
     // With a random order, no job is always behind one whose write fails.
-    postponed.sort_by_cached_key(|it| (!it.look.asks, jitter(REQUEST_TIMEOUT)));
+    postponed.sort_by_cached_key(|it| (it.look.as_ref().is_none_or(|look| !look.asks), jitter(REQUEST_TIMEOUT)));
     // After a write has got no answer, all further writes to that server would take as long to fail.
     let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
     let mut refusing = BTreeSet::new();
-    for Postponed { question, look, stored, report } in postponed {
-        let key = &question.job.key;
+    for inspection in postponed {
+        let key = &inspection.question.job.key;
         let server = store.connections().shard_of(key);
-        match failures.get(&server).cloned().map_or_else(|| write(store, question, &look), Err) {
-            Ok(()) => send(conclude(question.job, &look, stored.as_deref(), report)),
+        match failures.get(&server).cloned().map_or_else(|| inspection.write(store), Err) {
+            Ok(()) => send(inspection.conclude()),
             Err(error) => {
                 // One refusal may be about its key. A second one is rather about the server, and costs a connection.
                 if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
@@ -211,49 +253,4 @@ fn write_all(store: &dyn Store, mut postponed: Vec<Postponed>, send: &dyn Fn(Ans
             }
         }
     }
-}
-
-/// Returns the records of these keys, and the time. A key that was never used has an empty record.
-pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
-    let is_refusal = |error: &StoreError| error.kind() == ErrorKind::Refused;
-    let records = store.inspect_all(keys);
-    if records.as_ref().map_or_else(is_refusal, |all| all.iter().all(|one| one.as_ref().is_err_and(is_refusal))) {
-        // This needs no key, so it fails if it is the login that the store refuses.
-        store.ask_clock()?;
-    }
-    let records = match records {
-        // Some stores refuse all keys for the sake of one.
-        Err(error) if is_refusal(&error) => keys.iter().map(|key| store.inspect_head(key)).collect(),
-        records => records?,
-    };
-    let is_down = records.iter().all(|record| record.as_ref().is_err_and(StoreError::is_temporary));
-    if is_down && let Some(Err(error)) = records.first() {
-        return Err(error.clone());
-    }
-    // A store may tell its time only together with a record.
-    let has_record = records.iter().any(|record| matches!(record, Ok(Some(_))));
-    let now = if has_record || records.iter().all(Result::is_err) { store.now() } else { store.ask_clock()? };
-    let or_new =
-        |(key, record): (&Key, Result<Option<Record>, _>)| Ok(record?.unwrap_or_else(|| Record::new(key.clone())));
-    let clocks = Clocks { host: host_time(), store: now, grain: store.clock_grain() };
-    Ok((keys.iter().zip(records).map(or_new).collect(), clocks))
-}
-
-/// Makes the writes of a look.
-fn write(store: &dyn Store, question: &Question, look: &Look) -> Result<(), StoreError> {
-    let key = &question.job.key;
-    if let Some(schedule) = &look.schedule {
-        store.set_schedule(key, schedule)?;
-    }
-    let trial = question.had_trouble.then(|| MarkName::WriteTest.at(store.now().micros()));
-    if let Some(mark) = look.mark.clone().or(trial.filter(|_| look.schedule.is_none())) {
-        store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
-    }
-    Ok(())
-}
-
-/// Logs what a look has found besides its work, and returns the answer. `stored` is the schedule that the record had.
-fn conclude(job: &Job, look: &Look, stored: Option<&Schedule>, report: Option<Box<Report>>) -> Answer {
-    look_log::log(job, look, stored);
-    Answer::Found { key: job.key.clone(), finding: Some(look.finding), asks: look.asks, report }
 }

@@ -40,6 +40,13 @@ pub(super) struct Reloaded {
     pub(super) is_expected: bool,
 }
 
+/// Why the loop keeps its jobs after the file has changed.
+pub(super) struct Refusal {
+    /// The first error of the file.
+    pub(super) why: String,
+    pub(super) has_other_store: bool,
+}
+
 impl Watch {
     /// Begins to watch a file whose `text` was loaded with these `warnings`.
     pub(super) fn new(text: Vec<u8>, warnings: Vec<Remark>) -> Self {
@@ -72,11 +79,11 @@ impl Watch {
         file: &CrontabFile,
         global: &args::Global,
         loaded: &Jobs,
-    ) -> Option<Result<Reloaded, String>> {
+    ) -> Option<Result<Reloaded, Refusal>> {
         let is_expected = self.read(file)?;
         match self.load(file, global, loaded) {
             Ok(jobs) => Some(Ok(Reloaded { jobs, is_expected })),
-            Err(why) => is_expected.then_some(Err(why)),
+            Err(refusal) => is_expected.then_some(Err(refusal)),
         }
     }
 
@@ -104,15 +111,14 @@ impl Watch {
         Some(is_expected)
     }
 
-    /// Returns the jobs in the known text, and prints its new warnings. The error is the first one of the text.
-    fn load(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Result<Jobs, String> {
-        let reading = jobs::read(self.known.as_ref()?, global, Some(loaded));
-        match &reading.errors[..] {
-            [] => {}
-            [only] => return Err(file.describe(only)),
-            [first, rest @ ..] => {
-                return Err(format!("{} ('--dry-run' lists {} more)", file.describe(first), rest.len()));
-            }
+    /// Returns the jobs in the known text, and prints its new warnings.
+    fn load(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Result<Jobs, Refusal> {
+        let text = self.known.as_ref().map_err(|why| Refusal { why: why.clone(), has_other_store: false })?;
+        let reading = jobs::read(text, global, Some(loaded));
+        if let [first, rest @ ..] = &reading.errors[..] {
+            let more =
+                if rest.is_empty() { String::new() } else { format!(" ('--dry-run' lists {} more)", rest.len()) };
+            return Err(Refusal { why: file.describe(first) + &more, has_other_store: reading.has_other_store });
         }
         // The numbers of lines change with each edit.
         let known: BTreeSet<_> = self.warnings.iter().map(|warning| &warning.message).collect();

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use super::job_options::Purpose;
 use super::job_process::{Halt, MARKER, News, Order, STOP_SIGNAL};
 use super::jobs::{Job, Jobs};
-use super::slips;
+use super::variables::OF_JOB;
 use crate::cli::args;
 use crate::job::Finding;
 use crate::model::Key;
@@ -48,7 +48,7 @@ impl Runs {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("dlock").args(job.arguments(Purpose::Loop(global)));
         set_variables(&mut command, jobs.settings.for_dlock());
-        command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| slips::OF_JOB.contains(name)));
+        command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| OF_JOB.contains(name)));
         // The loop waits for all its children in one place, because it may be process 1.
         let pid = Pid::from_raw(command.env(MARKER, "0").stdin(other_end).spawn()?.id().cast_signed());
         self.0.push(Process { pid, key: job.key.clone(), channel: Some(channel), has_started: false });

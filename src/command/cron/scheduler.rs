@@ -1,27 +1,28 @@
 //! The loop of `dlock cron`. It carries out what the agenda of each job says, reloads the file, and reacts to signals.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 use std::{io, mem};
 
 use nix::poll::PollFlags;
-use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP};
 use nix::sys::wait::WaitPidFlag;
 
-use super::alarm_process::SendOptions;
 use super::alarm_text::Sender;
-use super::alarms::{Alarms, Report};
+use super::alarms::Alarms;
 use super::ending::Ending;
 use super::file::CrontabFile;
+use super::fork::SIGNALS;
 use super::job_process::{AttemptResult, News};
-use super::jobs::{Job, Jobs};
-use super::outage::{Backoff, LOGIN_DELAYS, Outages, Trouble};
-use super::probe::{Answer, Health, Probe, Question};
+use super::jobs::{self, Job, Jobs};
+use super::login::Login;
+use super::outage::{Outages, Trouble};
+use super::probe::{Answer, Health, Probe};
 use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
-use super::state::{self, Awaited, State};
-use super::tell;
+use super::state::{self, Awaited, State, States};
+use super::tell::tell;
 use crate::cli::args;
 use crate::clock::{BootInstant, jitter};
 use crate::codes::{MessageCode, log_error};
@@ -31,13 +32,10 @@ use crate::event::Status;
 use crate::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::{Agenda, Finding, Lookout};
+use crate::job::{Agenda, Finding};
 use crate::model::Key;
 use crate::signal::{self, SignalReader};
 use crate::sys::{self, WaitStatus};
-
-/// The signals that the loop handles.
-pub(super) const SIGNALS: [Signal; 5] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGCHLD];
 
 /// The longest sleep. The wall clock may be set, and the machine may be suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
@@ -58,7 +56,7 @@ struct Scheduler<'a> {
     file: CrontabFile,
     watch: Watch,
     jobs: Jobs,
-    states: BTreeMap<Key, State>,
+    states: States,
     probe: Option<Probe>,
     /// Whether the store has answered any probe, and whether it has answered the last one.
     was_connected: bool,
@@ -66,10 +64,7 @@ struct Scheduler<'a> {
     runs: Runs,
     outages: Outages,
     alarms: Alarms,
-    /// The delay of all probes after a refused login.
-    login: Backoff,
-    /// The same delay if only looks ahead were refused. It holds back no job that is due.
-    login_ahead: Backoff,
+    login: Login,
     ending: Option<Ending>,
 }
 
@@ -89,11 +84,11 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
     let mut signals = signal::receive(&SIGNALS).map_err(failure)?;
     let mut events = EventLoop::new().map_err(failure)?;
     let text = early_text.map_or_else(|| file.read_settled(), Ok)?;
-    let (jobs, warnings) = match super::load(&file, &text, global) {
+    let (jobs, warnings) = match jobs::load(&file, &text, global) {
         Ok(loaded) => loaded,
         Err(status) => return Ok(status),
     };
-    let state = |(index, job): (usize, &Job)| (job.key.clone(), State::new(index, Agenda::new(began)));
+    let state = |(index, job): (usize, &Job)| (job.key.clone(), State::new(index, job, Agenda::new(began), began));
     let mut scheduler = Scheduler {
         options,
         global,
@@ -107,11 +102,9 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         is_connected: false,
         runs: Runs::default(),
         outages: Outages::default(),
-        login: Backoff::default(),
-        login_ahead: Backoff::default(),
+        login: Login::default(),
         ending: None,
     };
-    scheduler.alarms.load(&scheduler.jobs, false);
     scheduler.tell_loaded();
     while let Some(until) = scheduler.step(&mut signals) {
         let probe = scheduler.probe.as_ref().and_then(|probe| probe.child.channel());
@@ -140,6 +133,9 @@ impl Scheduler<'_> {
             return is_waiting.then(|| stop_at.map_or(latest, |at| at.min(latest)));
         }
         self.reload();
+        if self.login.has_new_text(&self.jobs.settings) {
+            self.try_login_again();
+        }
         let next_start = self.start_runs();
         self.end_outages();
         self.raise_alarms();
@@ -147,10 +143,10 @@ impl Scheduler<'_> {
         [next_start, next_look, Some(self.watch.next_read()), Some(latest)].into_iter().flatten().min()
     }
 
-    /// Starts a probe for the jobs whose agendas or alarms ask for a look. Returns when the next look is due.
+    /// Starts a probe for the jobs that need a look or a poll. Returns when the next look is due.
     fn start_probe(&mut self) -> Option<BootInstant> {
         let now = host_time();
-        if self.probe.is_some() || !self.login.is_over(now) {
+        if self.probe.is_some() || !self.login.all.is_over(now) {
             return None;
         }
         let asking: BTreeSet<&Key> = self.runs.keys(false).collect();
@@ -161,31 +157,16 @@ impl Scheduler<'_> {
             if state.start_at.is_some() || asking.contains(key) {
                 continue;
             }
-            let job = &self.jobs.all[state.index];
-            let lookout = self.alarms.lookout(key);
-            let for_job = state.agenda.next_look(&job.timetable().calendar, now);
-            let had_trouble = state.trouble.is_some();
-            let is_ahead = !had_trouble && lookout.as_ref().is_some_and(|lookout| !lookout.is_due(now));
-            let for_alarm = lookout.as_ref().and_then(|lookout| lookout.next_look(now));
-            let for_alarm = for_alarm.filter(|_| !is_ahead || self.login_ahead.is_over(now));
-            let Some(at) = for_job.into_iter().chain(for_alarm).min() else { continue };
-            if at > now {
-                sleep = sleep.min(at.since(now));
-                continue;
+            match state.question(&self.jobs.all[state.index], self.login.idle.is_over(now), now) {
+                Ok(question) => questions.push(question),
+                Err(next) => sleep = next.map_or(sleep, |next| sleep.min(next.since(now))),
             }
-            // A look for the alarm must not start a job early. After an error, only a whole look shows that the store works.
-            let agenda = (had_trouble || for_job.is_some_and(|at| at <= now)).then(|| {
-                state.agenda.postpone(now);
-                state.agenda
-            });
-            state.awaited = Some(if is_ahead && agenda.is_none() { Awaited::LookAhead } else { Awaited::Look });
-            questions.push(Question { job, agenda, lookout: lookout.map(Lookout::begin_look), had_trouble });
         }
         if !questions.is_empty() {
             let health = Health {
                 is_first: !self.was_connected,
                 is_outage: self.outages.has_any(),
-                was_refused: self.login.has_begun() || self.login_ahead.has_begun(),
+                was_refused: self.login.was_refused(),
             };
             self.is_connected = false;
             match Probe::start(&self.jobs, &questions, health) {
@@ -218,7 +199,7 @@ impl Scheduler<'_> {
 
     /// Handles the messages of the children.
     fn listen(&mut self) {
-        self.alarms.listen();
+        self.alarms.listen(&self.jobs, &mut self.states);
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
@@ -241,7 +222,7 @@ impl Scheduler<'_> {
             match answer {
                 Answer::Connected => {
                     (self.was_connected, self.is_connected) = (true, true);
-                    (self.login, self.login_ahead) = Default::default();
+                    self.login = Login::default();
                 }
                 Answer::Found { key, finding, asks, report } => {
                     // A reload may have changed the job.
@@ -253,14 +234,8 @@ impl Scheduler<'_> {
                     state.worked_at = if asks { state.worked_at } else { Some(BootInstant::now()) };
                     state.look = finding;
                     state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
-                    if asks && let Some(lookout) = self.alarms.lookout(&key) {
-                        // The run may store the schedule that the look has not found.
-                        lookout.look_again(host_time());
-                    }
                     finding.inspect(|finding| self.learn(&key, *finding));
-                    if let Some(report) = report {
-                        self.learn_for_alarm(&key, *report);
-                    }
+                    self.alarms.learn(&key, *report, &mut self.states);
                 }
                 Answer::Failed(key, trouble) => self.fail_look(&key, &trouble),
                 Answer::Aborted(trouble) => self.fail_probe(&trouble),
@@ -274,22 +249,14 @@ impl Scheduler<'_> {
         }
     }
 
-    fn learn_for_alarm(&mut self, key: &Key, report: Report) {
-        let Some(state) = self.states.get(key) else { return };
-        if self.alarms.learn(&self.jobs.all[state.index], report) {
-            // These looks find the other jobs that the store has lost, and store their schedules again.
-            self.states.values_mut().for_each(|state| state.agenda.look_at(host_time()));
-        }
-    }
-
-    /// Collects the alarms about the loop's own troubles, and sends all that are due.
+    /// Collects the notifications about the loop's own troubles, and sends all that are due.
     fn raise_alarms(&mut self) {
-        self.alarms.check_outages(&self.jobs, &mut self.outages, |key| self.states.get(key)?.trouble.as_ref());
+        self.alarms.check_outages(&self.jobs, &mut self.outages, &self.states);
+        self.alarms.check_recoveries(&self.jobs, &self.outages, &self.states);
         if self.probe.is_none() {
             self.alarms.end_search(&self.jobs);
         }
-        self.alarms
-            .send(&self.jobs, SendOptions { has_prefix: self.options.has_prefix, may_log_in: !self.login.has_begun() });
+        self.alarms.send(&self.jobs, self.options.has_prefix, !self.login.all.has_begun());
     }
 
     /// Lets the jobs try again that need a key which this attempt has released. Otherwise only one would start in a minute.
@@ -298,6 +265,10 @@ impl Scheduler<'_> {
         let ended = &self.jobs.all[state.index];
         state.note_result(ended, matches!(attempt, AttemptResult::Succeeded));
         state.has_just_ended = true;
+        match attempt {
+            AttemptResult::Succeeded => state.poller.succeeded(&ended.timetable().calendar, host_time()),
+            AttemptResult::Failed { fence, .. } => state.poller.failed(fence),
+        }
         self.alarms.note_end(ended, attempt);
         for state in self.states.values_mut().filter(|state| self.jobs.all[state.index].competes_with(ended)) {
             state.is_hurried = true;
@@ -319,14 +290,10 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Notes that a look has failed. A look ahead begins no outage, because the store may be back before the job needs it.
+    /// Notes that a look has failed. An idle poll begins no outage, because the store may be back before the job needs it.
     fn fail_look(&mut self, key: &Key, trouble: &Trouble) {
-        let ahead = self.states.get_mut(key).filter(|state| state.awaited == Some(Awaited::LookAhead));
-        match ahead.zip(self.alarms.lookout(key)) {
-            Some((state, lookout)) => {
-                state.awaited = None;
-                lookout.look_again(host_time());
-            }
+        match self.states.get_mut(key).filter(|state| state.awaited == Some(Awaited::IdlePoll)) {
+            Some(state) => state.awaited = None,
             None => self.fail(key, trouble),
         }
     }
@@ -335,9 +302,8 @@ impl Scheduler<'_> {
     fn fail_probe(&mut self, trouble: &Trouble) {
         let open = || self.states.iter().filter(|(_, state)| state.awaited.is_some());
         if trouble.kind.is(Code::Refused) {
-            let is_needed = open().any(|(_, state)| state.awaited == Some(Awaited::Look));
-            let login = if is_needed { &mut self.login } else { &mut self.login_ahead };
-            login.double(LOGIN_DELAYS, host_time());
+            let is_idle = open().all(|(_, state)| state.awaited == Some(Awaited::IdlePoll));
+            self.login.refuse(is_idle, &self.jobs.settings, host_time());
         }
         for key in open().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             self.fail_look(&key, trouble);
@@ -387,22 +353,26 @@ impl Scheduler<'_> {
     fn reload(&mut self) {
         let Reloaded { jobs, is_expected } = match self.watch.poll(&self.file, self.global, &self.jobs) {
             Some(Ok(reloaded)) => reloaded,
-            Some(Err(why)) => {
-                log_error!(Config, "{why}; the jobs stay as they were");
-                return self.alarms.note_broken_file(&self.jobs, &why);
+            Some(Err(refusal)) => {
+                log_error!(Config, "{}; the jobs stay as they were", refusal.why);
+                return self.alarms.note_broken_file(&self.jobs, &refusal);
             }
             None => return,
         };
         self.states = state::carry_over(mem::take(&mut self.states), &self.jobs, &jobs, host_time());
         self.jobs = jobs;
-        self.alarms.load(&self.jobs, is_expected);
+        self.alarms.reload(&self.states, is_expected);
         if is_expected {
-            // The user may have corrected the login.
-            (self.login, self.login_ahead) = Default::default();
-            for state in self.states.values_mut().filter(|state| state.trouble.is_some()) {
-                state.is_hurried = true;
-            }
+            self.try_login_again();
             self.tell_loaded();
+        }
+    }
+
+    /// Ends the delays after errors, because the user may have corrected the login.
+    fn try_login_again(&mut self) {
+        self.login = Login::default();
+        for state in self.states.values_mut().filter(|state| state.trouble.is_some()) {
+            state.is_hurried = true;
         }
     }
 

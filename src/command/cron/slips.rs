@@ -7,7 +7,7 @@ use std::time::Duration;
 use memchr::memmem;
 use nix::unistd::User;
 
-use super::jobs::{ALARM, OPTIONS};
+use super::variables::{ALARM, OF_JOB, OPTIONS, RECOVERY};
 use crate::cli::args;
 use crate::codes::MessageCode;
 use crate::command::run::Search;
@@ -15,9 +15,6 @@ use crate::config::slips::Slip;
 use crate::config::{self, Overrides};
 use crate::crontab::{Entry, Remark, Variable};
 use crate::job::Rule;
-
-/// The variables of dlock that may differ from job to job.
-pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];
 
 /// The warnings about a file, each with its lines. A warning is printed once, however many lines it has.
 #[derive(Default)]
@@ -61,15 +58,16 @@ impl Slips {
         }
     }
 
-    /// Notes a job that has `--grace`, but no alarm.
-    pub(super) fn note_idle_grace(&mut self, entry: &Entry) {
-        self.add(entry.line - 1, format!("'--grace' has no effect without an alarm; set {ALARM} above the job"));
+    /// Notes a job that has a `setting` for its alarm, but no alarm.
+    pub(super) fn note_idle(&mut self, entry: &Entry, setting: &str) {
+        self.add(entry.line - 1, format!("{setting} has no effect without an alarm; set {ALARM} above the job"));
     }
 
     /// Checks the `variables`, and returns all warnings. `last_job` is the line of the last job.
     pub(super) fn finish(mut self, variables: &[Variable], last_job: usize) -> Vec<Remark> {
         for Variable { line, name, value } in variables {
-            let is_read = name == OPTIONS || name == ALARM || Overrides::includes(name) || OF_JOB.contains(&&**name);
+            let is_command = name == ALARM || name == RECOVERY;
+            let is_read = name == OPTIONS || is_command || Overrides::includes(name) || OF_JOB.contains(&&**name);
             if name == "MAILTO" && !value.is_empty() {
                 self.add(
                     *line,
@@ -77,12 +75,15 @@ impl Slips {
                         "dlock ignores MAILTO, and mails no output; remove it, and let {ALARM} tell you of failed jobs"
                     ),
                 );
-            } else if name == ALARM && *line > last_job {
-                self.add(*line, format!("{ALARM} holds only for the jobs below it; move it up"));
-            } else if name == ALARM && is_address(value.as_encoded_bytes()) {
-                self.add(*line, format!("{ALARM} needs a command; write 'mail' before an address, or 'curl --data-binary @-' before a URL"));
-            } else if !is_read && name.starts_with("DLOCK") && config::nearest(name, [ALARM].into_iter()).is_some() {
-                self.add(*line, format!("dlock does not read {name}; did you mean {ALARM}?"));
+            } else if is_command && *line > last_job {
+                self.add(*line, format!("{name} holds only for the jobs below it; move it up"));
+            } else if is_command && is_address(value.as_encoded_bytes()) {
+                self.add(*line, format!("{name} needs a command; write 'mail' before an address, or 'curl --data-binary @-' before a URL"));
+            } else if !is_read
+                && name.starts_with("DLOCK")
+                && let Some(intended) = config::nearest(name, [ALARM, RECOVERY].into_iter())
+            {
+                self.add(*line, format!("dlock does not read {name}; did you mean {intended}?"));
             } else if let Some(intended) = config::intended_variable(name) {
                 self.add(*line, format!("dlock does not read {name}; did you mean {intended}?"));
             } else if name.starts_with("DLOCK_") && !is_read {
@@ -92,7 +93,7 @@ impl Slips {
                 );
             }
         }
-        for name in [OPTIONS, ALARM] {
+        for name in [OPTIONS, ALARM, RECOVERY] {
             if env::var_os(name).is_some() && variables.iter().all(|variable| variable.name != name) {
                 self.add(0, format!("dlock reads {name} only from the crontab; set it there"));
             }

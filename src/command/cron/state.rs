@@ -5,16 +5,20 @@ use std::mem;
 
 use super::jobs::{Job, Jobs};
 use super::outage::Kind;
+use super::probe::Question;
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
-use crate::job::{Agenda, Finding, Timetable};
+use crate::job::{Agenda, Finding, Poller, Timetable};
 use crate::model::{HostTime, Key};
+
+pub(super) type States = BTreeMap<Key, State>;
 
 /// What the loop knows about a job.
 pub(super) struct State {
     /// Its place among the jobs.
     pub(super) index: usize,
     pub(super) agenda: Agenda,
+    pub(super) poller: Poller,
     /// The look for which the probe has yet to answer.
     pub(super) awaited: Option<Awaited>,
     /// Whether its next look is due at once.
@@ -35,15 +39,16 @@ pub(super) struct State {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Awaited {
     Look,
-    /// It is only for the alarm, and the job is not due.
-    LookAhead,
+    /// It is only a poll, and no first alarm depends on it.
+    IdlePoll,
 }
 
 impl State {
-    pub(super) const fn new(index: usize, agenda: Agenda) -> Self {
+    pub(super) fn new(index: usize, job: &Job, agenda: Agenda, now: HostTime) -> Self {
         Self {
             index,
             agenda,
+            poller: Poller::new(job.timetable(), job.alarm_rule(), now),
             awaited: None,
             is_hurried: false,
             has_just_ended: false,
@@ -55,15 +60,49 @@ impl State {
     }
 
     /// Returns the state after a reload that has replaced the `old` line of the job.
-    fn reloaded(mut self, old: &Timetable, new: &Timetable, now: HostTime) -> Self {
-        if !old.calendar.is_identical(&new.calendar, now.reading()) {
-            return Self::new(self.index, self.agenda.with_new_schedule(now));
+    fn reloaded(mut self, old: &Job, new: &Job, now: HostTime) -> Self {
+        let Timetable { calendar, limits } = old.timetable();
+        if !calendar.is_identical(&new.timetable().calendar, now.reading()) {
+            return Self { poller: self.poller, ..Self::new(self.index, new, self.agenda.with_new_schedule(now), now) };
         }
-        if old.limits != new.limits {
+        if *limits != new.timetable().limits {
             self.awaited = None;
             self.agenda.look_at(now);
         }
+        if old.alarm_rule() != new.alarm_rule() {
+            self.poller.hurry();
+        }
         self
+    }
+
+    /// Returns the question for a probe that begins `now`, or else when the job needs one.
+    ///
+    /// Without `may_poll_idly`, the job gets no idle poll.
+    pub(super) fn question<'a>(
+        &mut self,
+        job: &'a Job,
+        may_poll_idly: bool,
+        now: HostTime,
+    ) -> Result<Question<'a>, Option<HostTime>> {
+        let had_trouble = self.trouble.is_some();
+        if had_trouble {
+            self.agenda.keep_looking(now);
+        }
+        let is_urgent = job.alarm.is_some() && self.poller.awaits_result(now);
+        let look = self.agenda.next_look(&job.timetable().calendar, now);
+        // After an error, only a whole look shows that the store works. The agenda plans it.
+        let poll = (!had_trouble && (is_urgent || may_poll_idly)).then(|| self.poller.next_poll(now));
+        let next = look.into_iter().chain(poll).min();
+        if next.is_none_or(|next| next > now) {
+            return Err(next);
+        }
+        // A poll must not start a job early.
+        let agenda = look.filter(|look| *look <= now).map(|_| {
+            self.agenda.postpone(now);
+            self.agenda
+        });
+        self.awaited = Some(if is_urgent || agenda.is_some() { Awaited::Look } else { Awaited::IdlePoll });
+        Ok(Question { job, agenda, poller: self.poller.begin(job.alarm.is_some(), now), had_trouble })
     }
 
     /// Notes the end of an attempt of this loop.
@@ -76,17 +115,12 @@ impl State {
 }
 
 /// Returns the states of the `new` jobs. A job keeps its state if its schedule is the same as among the `old` ones.
-pub(super) fn carry_over(
-    mut states: BTreeMap<Key, State>,
-    old: &Jobs,
-    new: &Jobs,
-    now: HostTime,
-) -> BTreeMap<Key, State> {
+pub(super) fn carry_over(mut states: States, old: &Jobs, new: &Jobs, now: HostTime) -> States {
     let mut kept = BTreeMap::new();
     for (index, job) in new.all.iter().enumerate() {
         let state = match states.remove(&job.key) {
-            Some(known) => State { index, ..known }.reloaded(old.all[known.index].timetable(), job.timetable(), now),
-            None => State::new(index, Agenda::of_added_line(now)),
+            Some(known) => State { index, ..known }.reloaded(&old.all[known.index], job, now),
+            None => State::new(index, job, Agenda::of_added_line(now), now),
         };
         kept.insert(job.key.clone(), state);
     }
@@ -102,7 +136,7 @@ pub(super) fn carry_over(
 /// Plans a look for the jobs that are hurried, and for those whose attempts have ended. No probe must be running.
 ///
 /// `asking` has the jobs whose runs have not started their commands yet. Such a run may still have found the old obstacle.
-pub(super) fn plan_early_looks(states: &mut BTreeMap<Key, State>, jobs: &Jobs, asking: &BTreeSet<&Key>, now: HostTime) {
+pub(super) fn plan_early_looks(states: &mut States, jobs: &Jobs, asking: &BTreeSet<&Key>, now: HostTime) {
     let has_run = |key: &Key, state: &State| state.start_at.is_some() || asking.contains(key);
     let mut on_their_way = Vec::new();
     for (key, state) in states.iter_mut() {

@@ -20,6 +20,12 @@ pub(super) fn holds(record: &Record) -> BTreeMap<(Fence, String), HoldHistory<'_
     holds
 }
 
+/// Returns how the hold with this `end` has ended, in the words of the history. The record may have no other event of it.
+pub(in crate::command) fn outcome_of(record: &Record, end: &Event) -> String {
+    let events = record.events.iter().filter(|event| event.fence == end.fence && event.lease == end.lease);
+    HoldHistory { events: [end].into_iter().chain(events).collect(), hold: None }.outcome()
+}
+
 /// The known events of one hold. The first ones may be forgotten, and the hold may not have ended yet.
 #[derive(Default)]
 pub(super) struct HoldHistory<'a> {

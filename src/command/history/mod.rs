@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use self::daily::Daily;
+pub(super) use self::holds::outcome_of;
 use self::holds::{HoldHistory, holds};
 use super::view::json::{Item, SCHEMA, report_with};
 use super::view::key_filter::{Gaps, KeyFilter, ReadResult};

@@ -15,6 +15,9 @@ use crate::sys;
 /// How many keys of a pool a message describes.
 const SHOWN: usize = 5;
 
+/// How many jobs a message names.
+pub(in crate::command) const MAX_NAMES: usize = 100;
+
 /// Formats a duration in seconds, or in milliseconds if it is shorter than a second.
 pub(in crate::command) fn span(span: Duration) -> String {
     let rounded = if span < Duration::from_secs(1) {
@@ -23,6 +26,20 @@ pub(in crate::command) fn span(span: Duration) -> String {
         Duration::from_secs(span.as_secs())
     };
     humantime::format_duration(rounded).to_string()
+}
+
+/// Returns the names of jobs, in quotes.
+pub(in crate::command) fn names(keys: &[Key]) -> String {
+    let mut names: Vec<String> = keys.iter().take(MAX_NAMES).map(|key| format!("'{key}'")).collect();
+    if keys.len() > MAX_NAMES {
+        names.push(format!("and {} more", keys.len() - MAX_NAMES));
+    }
+    names.join(", ")
+}
+
+/// Returns a word as a shell would read it.
+pub(in crate::command) fn quote(word: &str) -> String {
+    shlex::try_quote(word).map_or_else(|_| word.into(), String::from)
 }
 
 /// Returns a number with its noun, say `1 attempt` or `3 attempts`.

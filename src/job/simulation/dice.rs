@@ -6,6 +6,7 @@ use proptest::prelude::Rng as _;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
 /// The source of all choices.
+#[derive(Clone)]
 pub(super) struct Dice(TestRng);
 
 impl Dice {

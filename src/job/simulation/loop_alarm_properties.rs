@@ -1,144 +1,223 @@
-//! The promises of `DLOCK_ALARM`. They are checked against the log, and use none of the rules of the alarm.
+//! The promises of `DLOCK_ALARM` and `DLOCK_RECOVERY`. They are checked against the log, and use none of the rules of the alarm.
+//!
+//! Only a step of the loop's clock and a loss of data excuse a missing alarm.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use super::loop_journal::{Alarm, Attempt, Stint};
-use super::loop_properties::{Past, Property, attempts, overlaps, window};
-use super::times::{HOUR, MINUTE, SECOND};
-use crate::job::Reason;
+use super::loop_journal::{Attempt, Overdue, Raised, Stint};
+use super::loop_properties::{Past, Property, overlaps, window};
+use super::times::{DAY, HOUR, SECOND};
 use crate::model::Timestamp;
 
-/// How long before a pause a time may be, and still count as paused.
+/// How long a run may take to start after its time, and to end after its `--max-run`.
 const MARGIN: Duration = Duration::from_secs(30);
 
-pub(super) const ALL: [(&str, Property); 5] = [
-    ("a job has failed for good without an alarm", silent_failure),
-    ("a job is overdue without an alarm", silent_overdue),
-    ("an alarm has no reason", false_alarm),
-    ("an alarm comes while the job is not overdue and has not failed", unlisted_alarm),
-    ("an alarm is repeated", repeated_alarm),
+/// How long a loop may take for a message about a job that it knows to be due, and about any other job.
+const PROMPT: Duration = Duration::from_secs(61);
+const IDLE: Duration = Duration::from_secs(6 * 60 + 1);
+
+pub(super) const ALL: [(&str, Property); 6] = [
+    ("a job is overdue without an alarm", missing_alarm),
+    ("an alarm comes while the job is not overdue", false_alarm),
+    ("an alarm comes although something holds it back", unwanted_alarm),
+    ("an alarm is repeated too early", early_alarm),
+    ("a recovery is missing", missing_recovery),
+    ("a recovery has no alarm or no success before it", false_recovery),
 ];
 
-/// Returns whether a loop that has had this scheduled `time` lives throughout a `span`, and the store works and keeps its data.
-fn is_watched(past: Past, time: Timestamp, span: &Range<Timestamp>) -> bool {
-    let lives = |host| {
-        let mut stints = past.loops().filter(|stint| stint.host == host);
-        let Some(first) = stints.find(|stint| stint.span.contains(&span.start)) else { return false };
-        let end = stints.fold(first.span.end, |end, stint| if stint.span.start == end { stint.span.end } else { end });
-        span.end < end && first.loaded_at < time && past.month.schedules[first.schedule].has(time)
-    };
-    let lead = span.start.before(MINUTE)..span.end;
-    !past.month.is_down(&lead)
-        && past.month.era(lead.start) == past.month.era(span.end)
-        && (0..past.month.is_broken.len()).any(lives)
+/// The life of one loop, without a step of its clock.
+struct Life<'a> {
+    span: Range<Timestamp>,
+    stints: Vec<&'a Stint>,
 }
 
-/// Finds the end of the minute in which a `time` that has been without hope `since` a moment should have had its alarm.
-///
-/// Within an hour after the last alarm, that minute comes later, and only if the job has not succeeded by then.
-fn missing_alarm(past: Past, time: Timestamp, since: Timestamp) -> Option<Timestamp> {
-    let alarms = &past.log.alarms;
-    let (earlier, later) = alarms.split_at(alarms.partition_point(|alarm| alarm.at < since));
-    let moment = earlier.last().map_or(since, |last| last.at.after(HOUR).max(since));
-    let deadline = moment.after(MINUTE + SECOND);
-    if earlier.last().is_some_and(|last| last.time >= time) || later.first().is_some_and(|next| next.at <= deadline) {
-        return None;
-    }
-    if past.log.attempts.iter().any(|run| run.is_success && (since..moment).contains(&run.held.end)) {
-        return None;
-    }
-    // After a loss of data, a loop gives up the time. An ordinary line may still run for it.
-    let span = time.before(MARGIN)..deadline;
-    if past.month.era(span.start) != past.month.era(span.end)
-        || past.log.noticed_losses.iter().any(|at| span.contains(at))
-    {
-        return None;
-    }
-    // A host with another schedule or other limits may store those, and the job is then no longer overdue.
-    let contacts = past.log.contacts.iter().filter(|contact| span.contains(&contact.at));
-    let stints: Vec<&Stint> = contacts.map(|contact| &past.log.stints[contact.stint]).collect();
-    let is_same = |stint: &&Stint| (stint.schedule, stint.limits) == (stints[0].schedule, stints[0].limits);
-    let is_kept = stints.iter().all(|stint| is_same(stint) && past.month.schedules[stint.schedule].has(time));
-    (is_kept && is_watched(past, time, &(since.just_before()..deadline))).then_some(deadline)
-}
-
-fn silent_failure(past: Past) -> Option<Timestamp> {
-    let most = past.log.stints.iter().map(attempts).max()?;
-    let is_last = |run: &&Attempt| !run.is_success && past.predecessors(run).count() + 1 >= most;
-    let is_kept = |run: &&Attempt| past.month.era(run.held.start) == past.month.era(run.held.end);
-    past.log.attempts.iter().filter(is_last).filter(is_kept).find_map(|run| missing_alarm(past, run.time, run.held.end))
-}
-
-/// Returns whether a time has passed during a pause, or during an attempt for an earlier time.
-fn is_excused(past: Past, time: Timestamp) -> bool {
-    past.log.pauses.iter().any(|pause| overlaps(pause, &(time..time.after(MARGIN))))
-        || past.log.attempts.iter().any(|run| run.time < time && time <= run.held.end)
-}
-
-fn silent_overdue(past: Past) -> Option<Timestamp> {
-    past.log.overdue.iter().find_map(|(since, due)| {
-        let deadline = missing_alarm(past, *due, *since)?;
-        let has_attempt = past.log.attempts.iter().any(|run| overlaps(&run.held, &(*since..deadline)));
-        (!has_attempt && !is_excused(past, *due)).then_some(deadline)
-    })
-}
-
-/// Finds an alarm for a time that has succeeded, that may still succeed in time, or that is excused.
-fn false_alarm(past: Past) -> Option<Timestamp> {
-    let shortest_window = past.log.stints.iter().map(window).min()?;
-    let fewest_attempts = past.log.stints.iter().map(attempts).min()?;
-    let is_false = |alarm: &&Alarm| {
-        let age = alarm.at.since(alarm.time);
-        let later = past.log.attempts[alarm.after..].iter().take_while(|run| run.held.start == alarm.at).count();
-        let runs = past.attempts_until(alarm.at);
-        let runs = &runs[..runs.len() - later];
-        // No attempt follows for a time once a later one has started.
-        let is_replaced = alarm.was_listed && runs.last().is_some_and(|run| run.time > alarm.time);
-        let is_late = is_replaced || age >= shortest_window.min(past.month.grace);
-        let own: Vec<_> = runs.iter().filter(|run| run.time == alarm.time).collect();
-        match own.last() {
-            Some(run) if run.held.end > alarm.at => age < past.month.grace,
-            Some(run) => {
-                // A host with another schedule may have made the last retries.
-                let series = past.last_series(runs).filter(|(latest, _)| latest.time == run.time);
-                let used = series.map_or_else(|| past.used_attempts(run), |(_, count)| count);
-                run.is_success || !is_late && used < fewest_attempts
+fn lives(past: Past<'_>) -> Vec<Life<'_>> {
+    let mut lives: Vec<Life> = Vec::new();
+    for stint in past.loops() {
+        let goes_on = |life: &&mut Life| {
+            let last = life.stints[life.stints.len() - 1];
+            (last.host, last.ahead, last.span.end) == (stint.host, stint.ahead, stint.span.start) && !stint.is_first
+        };
+        match lives.iter_mut().find(goes_on) {
+            Some(life) => {
+                life.span.end = stint.span.end;
+                life.stints.push(stint);
             }
-            None => {
-                // The record does not tell for long for which time a run was that has died.
-                let is_during = |run: &Attempt| {
-                    run.time < alarm.time
-                        && run.held.contains(&alarm.time)
-                        && (run.is_success || run.held.start.after(MARGIN) <= alarm.time)
-                };
-                let is_paused = past.log.pauses.iter().any(|pause| {
-                    pause.contains(&alarm.time) && past.month.era(pause.start) == past.month.era(alarm.at)
-                });
-                !is_late || is_paused || runs.iter().any(is_during)
-            }
+            None => lives.push(Life { span: stint.span.clone(), stints: vec![stint] }),
         }
-    };
-    past.log.alarms.iter().find(is_false).map(|alarm| alarm.at)
+    }
+    lives
 }
 
-/// An attempt that hangs raises the alarm even if a new schedule no longer has its time.
-fn unlisted_alarm(past: Past) -> Option<Timestamp> {
-    let has_failed = |alarm: &Alarm| {
-        past.attempts_until(alarm.at)
-            .iter()
-            .any(|run| run.time == alarm.time && !run.is_success && run.held.end <= alarm.at)
-    };
-    past.log
-        .alarms
-        .iter()
-        .find(|alarm| !alarm.was_listed && !has_failed(alarm) && alarm.reason != Reason::Running)
-        .map(|alarm| alarm.at)
+impl Life<'_> {
+    /// Returns whether the loop lives throughout a `span`, and the store works and keeps its data.
+    fn watches(&self, past: Past, span: &Range<Timestamp>) -> bool {
+        // A loop tries a store that is down every 15 s. A step of its clock can delay one poll.
+        self.span.start.after(if self.stints[0].is_first { Duration::ZERO } else { IDLE }) <= span.start
+            && span.end < self.span.end
+            && !past.month.is_down(&(span.start.before(MARGIN)..span.end))
+            && past.month.era(span.start) == past.month.era(span.end)
+    }
+
+    /// Returns the span in which the loop has to send a message that is due at this `moment`.
+    fn time_to_send(&self, past: Past, moment: Timestamp) -> Range<Timestamp> {
+        let seen = past.log.seen.iter().rfind(|(at, host, _)| *host == self.stints[0].host && *at < moment);
+        let knows = seen.and_then(|(.., due)| *due).is_some_and(|due| due <= moment);
+        moment..moment.after(if knows { PROMPT } else { IDLE })
+    }
+
+    /// Returns the moments by which the loop has noticed its start, the end of an outage, and the end of a pause.
+    fn breaks(&self, past: Past) -> Vec<Timestamp> {
+        let start = self.span.start.after(if self.stints[0].is_first { Duration::ZERO } else { IDLE });
+        let ends = past.month.outages.iter().chain(&past.log.pauses).map(|span| span.end.after(MARGIN));
+        ends.filter(|end| *end > self.span.start).chain([start]).collect()
+    }
+
+    /// Returns whether the loop may wait at this `moment`, because it has not been watching when the job was `due`.
+    fn may_wait(&self, past: Past, due: Timestamp, moment: Timestamp) -> bool {
+        let grace = past.month.alarm.grace;
+        let has_failed = |run: &Attempt| !run.is_success && run.time >= due && run.held.end < moment;
+        let allows_start = |since: Timestamp| {
+            let stint = self.stints.iter().find(|stint| stint.span.contains(&moment)).expect("the loop lives");
+            let times = &past.month.schedules[stint.schedule];
+            let is_open = since.before(MARGIN).since(times.latest(since)) <= window(stint);
+            is_open || times.next(since) <= since.after(grace)
+        };
+        let is_recent = |since: &Timestamp| due <= *since && since.before(MARGIN) <= moment;
+        let may_succeed = |since: Timestamp| match running(past, moment) {
+            Some(run) => run.held.start <= since.after(grace) && moment <= run.held.start.after(grace),
+            None => moment <= since.after(grace) && allows_start(since),
+        };
+        self.breaks(past).into_iter().filter(is_recent).any(may_succeed)
+            && !past.attempts_until(moment).last().is_some_and(has_failed)
+    }
 }
 
-fn repeated_alarm(past: Past) -> Option<Timestamp> {
-    past.log.alarms.windows(2).find_map(|pair| {
-        let is_repeated = pair[1].time <= pair[0].time || pair[1].at.since(pair[0].at) < HOUR;
-        (is_repeated && past.month.era(pair[0].at) == past.month.era(pair[1].at)).then_some(pair[1].at)
+fn running(past: Past<'_>, moment: Timestamp) -> Option<&Attempt> {
+    past.attempts_until(moment).last().filter(|run| moment <= run.held.end)
+}
+
+/// Returns whether a pause, `--alarm-after` or an attempt within its `--max-run` holds an alarm back.
+fn is_held_back(past: Past, overdue: &Overdue, moment: Timestamp) -> bool {
+    let is_within_limit =
+        |run: &Attempt| past.month.max_run.is_some_and(|limit| moment <= run.held.start.after(limit + MARGIN));
+    past.log.pauses.iter().any(|pause| pause.contains(&moment))
+        || awaits_result(past, moment)
+        || moment.since(overdue.due) < past.month.alarm.after.max(MARGIN)
+        || running(past, moment).is_some_and(|run| run.held.start <= overdue.span.start && is_within_limit(run))
+}
+
+/// Returns whether an attempt has ended since an alarm, up to this `moment`.
+fn has_news(past: Past, alarm: &Raised, moment: Timestamp) -> bool {
+    past.log.attempts.iter().rev().any(|run| alarm.at < run.held.end && run.held.end <= moment)
+}
+
+/// Returns whether only a reminder is due, and that waits for a young attempt.
+fn awaits_result(past: Past, moment: Timestamp) -> bool {
+    let limit = past.month.alarm.grace.max(past.month.max_run.unwrap_or_default() + MARGIN);
+    past.log.alarms.iter().rfind(|alarm| alarm.at < moment).is_some_and(|last| !has_news(past, last, moment))
+        && running(past, moment).is_some_and(|run| moment <= run.held.start.after(limit))
+}
+
+/// Returns from when on the next alarm is due, as it stands at this `moment`.
+fn next_alarm(past: Past, moment: Timestamp) -> Timestamp {
+    let Some(last) = past.log.alarms.iter().rfind(|alarm| alarm.at < moment) else { return Timestamp::default() };
+    let is_kept = past.month.era(last.at) == past.month.era(moment);
+    last.at.after(match (is_kept, has_news(past, last, moment), last.alarm.is_reminder) {
+        (true, true, _) => HOUR,
+        (true, false, false) => DAY,
+        _ => DAY * 7,
     })
+}
+
+/// Returns the moments at which an alarm may become due.
+fn turning_points(past: Past, life: &Life, overdue: &Overdue) -> Vec<Timestamp> {
+    let month = past.month;
+    let mut points = vec![overdue.span.start, overdue.due.after(month.alarm.after.max(MARGIN))];
+    points.extend(past.log.alarms.iter().flat_map(|alarm| [HOUR, DAY, DAY * 7].map(|wait| alarm.at.after(wait))));
+    points.extend(life.breaks(past).into_iter().flat_map(|since| [since, since.after(month.alarm.grace)]));
+    let runs = past.log.attempts.iter().filter(|run| overlaps(&run.held, &overdue.span));
+    points.extend(runs.flat_map(|run| [run.held.start.after(month.alarm.grace), run.held.end]));
+    points.into_iter().map(Timestamp::just_after).filter(|point| overdue.span.contains(point)).collect()
+}
+
+fn missing_alarm(past: Past) -> Option<Timestamp> {
+    let lives = lives(past);
+    // A loop that has noticed a loss has sent an alarm about that.
+    let is_lost =
+        |overdue: &Overdue, moment| past.log.noticed_losses.iter().any(|at| (overdue.due..moment).contains(at));
+    past.log.overdue.iter().find_map(|overdue| {
+        lives.iter().filter(|life| overlaps(&life.span, &overdue.span)).find_map(|life| {
+            let is_missing = |span: &Range<Timestamp>| {
+                let mut moments =
+                    (0..).map(|step| span.start.after(SECOND * 10 * step)).take_while(|at| *at < span.end);
+                span.end < overdue.span.end
+                    && life.watches(past, span)
+                    && !past.log.alarms.iter().any(|alarm| alarm.at.after(SECOND) >= span.start && alarm.at <= span.end)
+                    && !past.log.pauses.iter().any(|pause| overlaps(pause, span))
+                    && !is_lost(overdue, span.end)
+                    && !moments.any(|at| is_held_back(past, overdue, at) || life.may_wait(past, overdue.due, at))
+            };
+            let due =
+                turning_points(past, life, overdue).into_iter().filter(|point| next_alarm(past, *point) <= *point);
+            due.map(|point| life.time_to_send(past, point)).find(is_missing).map(|span| span.end)
+        })
+    })
+}
+
+fn false_alarm(past: Past) -> Option<Timestamp> {
+    past.log.alarms.iter().find(|alarm| !alarm.was_overdue).map(|alarm| alarm.at)
+}
+
+fn unwanted_alarm(past: Past) -> Option<Timestamp> {
+    let is_unwanted = |Raised { at, alarm, .. }: &&Raised| {
+        past.log.pauses.iter().any(|pause| pause.contains(at) && past.month.era(pause.start) == past.month.era(*at))
+            || at.since(alarm.due) < past.month.alarm.after
+    };
+    past.log.alarms.iter().find(is_unwanted).map(|alarm| alarm.at)
+}
+
+fn early_alarm(past: Past) -> Option<Timestamp> {
+    let is_early = |[last, next]: &[Raised; 2]| {
+        // A change of the schedule may have ended the last alarm.
+        let has_ended = next.alarm.due > last.alarm.time;
+        let wait = match (has_ended || has_news(past, last, next.at), last.alarm.is_reminder) {
+            (true, _) => HOUR,
+            (false, false) => DAY,
+            (false, true) => DAY * 7,
+        };
+        next.at < last.at.after(wait) && past.month.era(last.at) == past.month.era(next.at)
+    };
+    let mut pairs = past.log.alarms.windows(2).filter_map(|pair| <&[Raised; 2]>::try_from(pair).ok());
+    pairs.find(|pair| is_early(pair)).map(|[_, next]| next.at)
+}
+
+fn missing_recovery(past: Past) -> Option<Timestamp> {
+    let lives = lives(past);
+    past.log.alarms.iter().find_map(|alarm| {
+        let success = past.log.attempts.iter().find(|run| run.is_success && run.held.end > alarm.at)?.held.end;
+        let is_missing = |life: &&Life| {
+            let span = life.time_to_send(past, success);
+            life.watches(past, &span)
+                && past.month.era(alarm.at) == past.month.era(span.end)
+                && !past.log.overdue.iter().any(|overdue| overlaps(&overdue.span, &(success.just_after()..span.end)))
+                && !past.log.recoveries.iter().any(|at| (alarm.at..span.end).contains(at))
+        };
+        lives.iter().find(is_missing).map(|life| life.time_to_send(past, success).end)
+    })
+}
+
+fn false_recovery(past: Past) -> Option<Timestamp> {
+    let recoveries = &past.log.recoveries;
+    let is_false = |(index, at): &(usize, &Timestamp)| {
+        let Some(alarm) = past.log.alarms.iter().rfind(|alarm| alarm.at <= **at) else { return true };
+        let has_success =
+            |since| past.log.attempts.iter().any(|run| run.is_success && (since..=**at).contains(&run.held.end));
+        let is_second = recoveries[..*index].last().is_some_and(|last| *last > alarm.at);
+        // After a loss of data, each loop has only its own memory.
+        let is_kept = past.month.era(**at) == 0;
+        if is_kept { is_second || !has_success(alarm.at) } else { !has_success(past.log.alarms[0].at) }
+    };
+    recoveries.iter().enumerate().find(is_false).map(|(_, at)| *at)
 }

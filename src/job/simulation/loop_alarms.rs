@@ -1,58 +1,49 @@
-//! Plays the alarm of one loop. Its command takes no time and always succeeds.
+//! Plays the polls of one loop. Its alarm command and its recovery command take no time and always succeed.
 
-use std::time::Duration;
+use std::mem;
 
-use super::loop_journal::{Alarm, Log};
+use super::loop_journal::{Log, Raised};
 use super::loop_month::Month;
 use super::run::Store;
-use crate::job::{JobState, Line, Lookout, Rule, Sent};
-use crate::model::{HostTime, JobNote};
-
-/// The most looks of one loop. A loop that exceeds this number spins.
-const MAX_LOOKS: usize = 100_000;
+use crate::job::{JobState, Line, Message, Polled, Poller, Rule, Sequel};
+use crate::model::{HostTime, JobNote, Timestamp};
 
 pub(super) struct Watcher {
-    pub(super) lookout: Lookout,
-    looks: usize,
-    /// How often the store had lost its data at the last look.
+    pub(super) poller: Poller,
+    host: usize,
+    /// How often the store had lost its data at the last poll, and when the job was due then.
     era: Option<usize>,
+    due: Option<Timestamp>,
 }
 
 impl Watcher {
-    pub(super) fn new(line: &Line, grace: Duration, now: HostTime) -> Self {
+    pub(super) fn new(host: usize, line: &Line, month: &Month, now: HostTime) -> Self {
         let Rule::Scheduled(timetable) = &line.rule else { unreachable!("each line has a schedule") };
-        Self { lookout: Lookout::new(timetable, grace, now), looks: 0, era: None }
+        Self { poller: Poller::new(timetable, Some(month.alarm), now), host, era: None, due: None }
     }
 
-    /// Returns whether the loop finds that the store has lost the job. Panics if it has not.
-    pub(super) fn has_lost(&mut self, month: &Month, store: &Store) -> bool {
-        let is_lost = self.lookout.find_loss(JobState::of(&store.record, store.now));
-        assert!(!is_lost || self.era < Some(month.era(store.now)), "a loop reports a loss without one\n{month}");
-        is_lost
-    }
-
-    /// Looks at the record, and sends the alarm if it is due.
-    pub(super) fn look(&mut self, line: &Line, month: &Month, store: &mut Store, ahead: i64, log: &mut Log) {
-        self.looks += 1;
-        assert!(self.looks < MAX_LOOKS, "a lookout spins\n{month}{}", log.describe(month, store.now));
-        self.era = Some(month.era(store.now));
-        let clocks = store.clocks(ahead);
-        let (sighting, fault) = self.lookout.look(line, month.grace, &store.record, clocks);
-        self.lookout.learn(sighting, clocks.host);
-        let Some(fault) = fault else { return };
-        let job = JobState::of(&store.record, store.now).with_grace(month.grace);
-        let sent = Sent { time: fault.time, at: store.now };
-        assert!(Sent::of(job).allows(sent), "the look and the process of an alarm disagree");
-        log.alarms.push(Alarm {
-            at: sent.at,
-            time: sent.time,
-            reason: fault.reason,
-            after: log.attempts.len(),
-            was_listed: job.is_overdue(),
-        });
-        for mark in sent.marks() {
-            store.record.note_job(&store.now, &JobNote::Mark(mark));
+    /// Polls the record, stores a schedule and sends a message. Returns whether it has stored one, and whether the job is lost.
+    pub(super) fn poll(&mut self, polled: Polled, month: &Month, store: &mut Store, log: &mut Log) -> (bool, bool) {
+        let now = store.now;
+        let (poll, schedule) = self.poller.begin(true, polled.clocks.host).poll(polled, &mut store.record);
+        let era = self.era.replace(month.era(now));
+        assert!(!poll.is_lost || era < self.era, "a loop reports a loss without one\n{month}");
+        let job = JobState::of(&store.record, now).with_grace(month.alarm.grace);
+        let due = job.due();
+        if mem::replace(&mut self.due, due) != due {
+            log.seen.push((now, self.host, due));
         }
-        self.lookout.delivered(sent.time, true, clocks.host);
+        if let Some(message) = self.poller.learn(poll) {
+            assert!(message.is_needed(job, false), "the poll and the process of an alarm disagree\n{month}");
+            match message {
+                Message::Alarm(alarm) => log.alarms.push(Raised { at: now, alarm, was_overdue: job.is_overdue() }),
+                Message::Recovery(_) => log.recoveries.push(now),
+            }
+            for mark in message.sent(now, Sequel::Promised).marks() {
+                store.record.note_job(&now, &JobNote::Mark(mark));
+            }
+            self.poller.note_sent(message, Sequel::Promised, Some(now), polled.clocks.host);
+        }
+        (schedule.is_some() && polled.look.is_none_or(|look| look.schedule.is_none()), poll.is_lost)
     }
 }

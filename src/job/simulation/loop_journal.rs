@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::loop_month::Month;
 use super::run::Store;
 use super::times::HOUR;
-use crate::job::Reason;
+use crate::job::Alarm;
 use crate::model::{Limits, Timestamp};
 
 #[derive(Default)]
@@ -16,15 +16,17 @@ pub(super) struct Log {
     pub(super) attempts: Vec<Attempt>,
     /// When a pause or a run without a schedule has held the key.
     pub(super) blocked: Vec<Range<Timestamp>>,
-    /// The first moment of each span in which the job is overdue, with its due time. A success or a loss of data ends a span.
-    pub(super) overdue: Vec<(Timestamp, Timestamp)>,
-    /// The alarms that the loops have sent.
-    pub(super) alarms: Vec<Alarm>,
+    pub(super) overdue: Vec<Overdue>,
+    /// When a poll of a host has found a new due time.
+    pub(super) seen: Vec<(Timestamp, usize, Option<Timestamp>)>,
+    /// The messages that the loops have sent.
+    pub(super) alarms: Vec<Raised>,
+    pub(super) recoveries: Vec<Timestamp>,
     /// The spans in which a pause has held the key.
     pub(super) pauses: Vec<Range<Timestamp>>,
     /// The runs that were killed or have ended with an error of the store, with their hosts.
     pub(super) errors: Vec<(Timestamp, usize)>,
-    /// When a look for the alarm has found an outage or a loss, so that its host looks at the job again.
+    /// When a poll has found an outage, so that its host looks at the job again, or has stored a schedule.
     pub(super) repeated_looks: Vec<(Timestamp, usize)>,
     /// When a loop has found that the store has lost the job. That has an alarm of its own.
     pub(super) noticed_losses: Vec<Timestamp>,
@@ -38,6 +40,8 @@ pub(super) struct Stint {
     pub(super) span: Range<Timestamp>,
     pub(super) host: usize,
     pub(super) name: String,
+    /// Whether the loop has started with this stint.
+    pub(super) is_first: bool,
     /// The first stint of this loop with this schedule. It is `None` for an ordinary line.
     pub(super) load: Option<usize>,
     /// The earliest time that the host's clock has shown since the loop got this schedule.
@@ -65,15 +69,17 @@ pub(super) struct Contact {
     pub(super) succeeded: Option<Timestamp>,
 }
 
-/// An alarm for a scheduled time.
-pub(super) struct Alarm {
+/// A span in which the job is overdue for one time.
+pub(super) struct Overdue {
+    pub(super) span: Range<Timestamp>,
+    pub(super) due: Timestamp,
+}
+
+pub(super) struct Raised {
     pub(super) at: Timestamp,
-    pub(super) time: Timestamp,
-    pub(super) reason: Reason,
-    /// The number of attempts before it. An attempt may follow in the same moment.
-    pub(super) after: usize,
+    pub(super) alarm: Alarm,
     /// Whether `dlock overdue` has listed the job at that moment.
-    pub(super) was_listed: bool,
+    pub(super) was_overdue: bool,
 }
 
 /// A start of the command.
@@ -112,6 +118,12 @@ impl Log {
         self.contacts.push(Contact { at: store.now, stint, is_look, asks: false, is_stray, time, started, succeeded });
     }
 
+    /// Notes a poll that has stored its schedule.
+    pub(super) fn note_poll(&mut self, month: &Month, store: &Store, stint: usize, own_time: Timestamp) {
+        self.note_contact(month, store, stint, own_time, true);
+        self.repeated_looks.push((store.now, self.stints[stint].host));
+    }
+
     /// Returns the events around a moment. Times are in UTC.
     pub(super) fn describe(&self, month: &Month, around: Timestamp) -> String {
         let mut lines = Vec::new();
@@ -121,8 +133,13 @@ impl Log {
         lines.extend(month.losses.iter().map(|loss| (*loss, "the store loses its data".into())));
         lines.extend(month.outages.iter().map(|down| (down.start, format!("outage until {}", format(down.end)))));
         lines.extend(self.blocked.iter().map(|held| (held.start, format!("key held until {}", format(held.end)))));
-        lines.extend(self.overdue.iter().map(|(moment, due)| (*moment, format!("overdue since {}", format(*due)))));
-        lines.extend(self.alarms.iter().map(|it| (it.at, format!("alarm for {}: {:?}", format(it.time), it.reason))));
+        for Overdue { span, due } in &self.overdue {
+            lines.push((span.start, format!("overdue since {}, until {}", format(*due), format(span.end))));
+        }
+        for Raised { at, alarm, .. } in &self.alarms {
+            lines.push((*at, format!("alarm for {}: {:?}", format(alarm.time), alarm.reason)));
+        }
+        lines.extend(self.recoveries.iter().map(|at| (*at, "recovery".into())));
         let who =
             |stint: usize| format!("host {} with schedule {}", self.stints[stint].host, self.stints[stint].schedule);
         let near = self.contacts.partition_point(|contact| contact.at < around);

@@ -9,7 +9,7 @@ use super::times::{HOUR, MINUTE, SECOND};
 use crate::job::Reason;
 
 /// The kinds that the loops note in their log.
-const NOTED: [&str; 7] = [
+const NOTED: [&str; 8] = [
     "loss in an outage",
     "loss without an outage",
     "look in an outage",
@@ -17,13 +17,14 @@ const NOTED: [&str; 7] = [
     "plain holder",
     "passed turn",
     "noticed loss",
+    "schedule of a poll",
 ];
 
 /// Returns whether a month has had a kind of event.
 type Test = fn(&Month, &Log) -> bool;
 
 /// The kinds that follow from a month and its log.
-const DERIVED: [(&str, Test); 29] = [
+const DERIVED: [(&str, Test); 30] = [
     ("one loop", |month, _| month.is_broken.len() == 1),
     ("five loops", |month, _| month.is_broken.len() - usize::from(month.ordinary.is_some()) == 5),
     ("stop during an attempt", |month, log| interrupts_attempt(month, log, Change::Stop)),
@@ -59,11 +60,12 @@ const DERIVED: [(&str, Test); 29] = [
     ("job of each five minutes", |month, log| runs_by(month, log, "*/5 * * * *")),
     ("ordinary line", |_, log| starts(log, |_, stint| stint.load.is_none())),
     ("overdue job", |_, log| !log.overdue.is_empty()),
-    ("alarm after the last attempt", |_, log| log.alarms.iter().any(|alarm| alarm.reason == Reason::Attempts)),
-    ("alarm after the window", |_, log| log.alarms.iter().any(|alarm| alarm.reason == Reason::Window)),
-    ("alarm after the grace", |_, log| log.alarms.iter().any(|alarm| alarm.reason == Reason::Grace)),
-    ("alarm during an attempt", |_, log| log.alarms.iter().any(|alarm| alarm.reason == Reason::Running)),
-    ("alarm after a later success", |_, log| log.alarms.iter().any(|alarm| !alarm.was_listed)),
+    ("alarm after the last attempt", |_, log| log.alarms.iter().any(|alarm| alarm.alarm.reason == Reason::Attempts)),
+    ("alarm after the window", |_, log| log.alarms.iter().any(|alarm| alarm.alarm.reason == Reason::Window)),
+    ("alarm after the grace", |_, log| log.alarms.iter().any(|alarm| alarm.alarm.reason == Reason::Grace)),
+    ("alarm during an attempt", |_, log| log.alarms.iter().any(|alarm| alarm.alarm.reason == Reason::Running)),
+    ("reminder", |_, log| log.alarms.iter().any(|alarm| alarm.alarm.is_reminder)),
+    ("recovery", |_, log| !log.recoveries.is_empty()),
 ];
 
 /// Returns the kinds that a month lacks.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::dice::Dice;
 use super::times::{DAY, EPOCH, EUROPE, HOUR, MAX_SKEW, MINUTE, SECOND, Times, ZONES, calendar, calendars, extent};
-use crate::job::{Calendar, GRACE};
+use crate::job::{AlarmRule, Calendar, GRACE};
 use crate::model::{Limits, Timestamp};
 
 /// The largest step of a clock.
@@ -27,7 +27,9 @@ pub(super) struct Month {
     /// The old and the new limits.
     pub(super) limits: [Limits; 2],
     pub(super) retry_after: Duration,
-    pub(super) grace: Duration,
+    pub(super) alarm: AlarmRule,
+    /// No attempt takes that long.
+    pub(super) max_run: Option<Duration>,
     /// For each host, whether the job always fails there.
     pub(super) is_broken: Vec<bool>,
     /// The host on which cron starts an ordinary line in place of a loop.
@@ -92,7 +94,8 @@ impl Month {
             span,
             limits: [limits(dice), limits(dice)],
             retry_after: SECOND * dice.pick(&[60, 60, 60, 10, 300]),
-            grace: GRACE,
+            alarm: AlarmRule { grace: GRACE, after: Duration::ZERO, has_recovery: true },
+            max_run: None,
             is_broken: (0..hosts).map(|_| dice.one_in(6)).collect(),
             ordinary,
             incidents: Vec::new(),
@@ -110,7 +113,11 @@ impl Month {
         }
         month.incidents.sort_by_key(|incident| incident.at);
         month.add_troubles_of_store(dice);
-        month.grace = dice.pick(&[GRACE, GRACE, MINUTE * 2, MINUTE * 20, HOUR * 5]);
+        month.alarm.grace = dice.pick(&[GRACE, GRACE, MINUTE * 2, MINUTE * 20, HOUR * 5]);
+        // A copy of the dice leaves the attempts as they are in the months that have shown faults.
+        let mut dice = dice.clone();
+        month.alarm.after = MINUTE * dice.pick(&[0, 0, 0, 10, 180]);
+        month.max_run = dice.one_in(3).then_some(HOUR * 2);
         month
     }
 
@@ -224,10 +231,10 @@ impl fmt::Display for Month {
         for Times { calendar, .. } in &self.schedules {
             write!(f, "'{}' in {}, ", calendar.expression(), calendar.zone())?;
         }
-        let Self { limits, retry_after, grace, is_broken, ordinary, .. } = self;
+        let Self { limits, retry_after, alarm, max_run, is_broken, ordinary, .. } = self;
         writeln!(
             f,
-            "\n{limits:?}, retry after {retry_after:?}, grace {grace:?}, broken {is_broken:?}, ordinary line on {ordinary:?}"
+            "\n{limits:?}, retry after {retry_after:?}, {alarm:?}, max run {max_run:?}, broken {is_broken:?}, ordinary line on {ordinary:?}"
         )
     }
 }

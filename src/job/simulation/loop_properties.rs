@@ -236,7 +236,7 @@ fn surprise(past: Past) -> Option<Timestamp> {
 }
 
 fn falsely_overdue(past: Past) -> Option<Timestamp> {
-    past.log.overdue.iter().map(|(moment, _)| *moment).find(|alarm| {
+    past.log.overdue.iter().map(|overdue| overdue.span.start).find(|alarm| {
         let is_success = |attempt: &&Attempt| attempt.is_success && attempt.held.end <= *alarm;
         let success = past.attempts_until(*alarm).iter().rfind(is_success);
         let mut until = *alarm;

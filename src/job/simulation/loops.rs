@@ -8,11 +8,11 @@ use std::time::Duration;
 use super::dice::Dice;
 use super::loop_alarms::Watcher;
 use super::loop_fate::{self, Fate};
-use super::loop_journal::{Attempt, Log, Stint};
+use super::loop_journal::{Attempt, Log, Overdue, Stint};
 use super::loop_month::{Change, Incident, Month};
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{MINUTE, SECOND, next_minute};
-use crate::job::{Agenda, Finding, JobState, Line, Timetable};
+use crate::job::{Agenda, Finding, JobState, Line, Look, Polled, Timetable};
 use crate::model::{Fence, HostTime, JobNote, LeaseId, Occurrence, Record, Timestamp};
 
 /// How long a lease outlasts its last heartbeat.
@@ -74,7 +74,6 @@ pub(super) struct Loops<'a> {
     /// The events by their moments and their numbers.
     events: BTreeMap<(Timestamp, u64), Event>,
     last_number: u64,
-    is_alarmed: bool,
     log: Log,
 }
 
@@ -89,7 +88,6 @@ impl<'a> Loops<'a> {
             lines: Vec::new(),
             events: BTreeMap::new(),
             last_number: 0,
-            is_alarmed: false,
             log: Log::default(),
         };
         let losses = month.losses.iter().map(|loss| (*loss, Event::Loss));
@@ -100,10 +98,9 @@ impl<'a> Loops<'a> {
             loops.plan(moment, event);
         }
         while let Some(((moment, _), event)) = loops.events.pop_first() {
-            // An alarm counts if it lasts beyond the events of one moment.
+            // A job counts as overdue if that lasts beyond the events of one moment.
             if moment > loops.store.now {
-                loops.store.advance(moment.just_before());
-                loops.watch();
+                loops.watch_until(moment);
                 loops.store.advance(moment);
             }
             loops.handle(event);
@@ -123,14 +120,32 @@ impl<'a> Loops<'a> {
         key
     }
 
-    /// Asks `dlock overdue`.
-    fn watch(&mut self) {
-        let job = JobState::of(&self.store.record, self.store.now).with_grace(self.month.grace);
-        let is_overdue = job.is_overdue();
-        if is_overdue && !self.is_alarmed {
-            self.log.overdue.push((self.store.now, job.due().expect("the store's clock is right")));
+    /// Notes for how long `dlock overdue` lists the job from now until the next event, which is at `end`.
+    fn watch_until(&mut self, end: Timestamp) {
+        let overdue_for = |record: &Record, moment| {
+            let job = JobState::of(record, moment).with_grace(self.month.alarm.grace);
+            job.is_overdue().then(|| job.due().expect("the store's clock is right"))
+        };
+        let start = self.store.now;
+        let held = (!self.store.record.holders.is_empty()).then(|| self.store.record.clone());
+        self.store.advance(end.just_before());
+        let Some(due) = overdue_for(&self.store.record, end.just_before()) else { return };
+        if let Some(last) = self.log.overdue.last_mut().filter(|last| last.span.end == start && last.due == due) {
+            last.span.end = end;
+            return;
         }
-        self.is_alarmed = is_overdue;
+        // A lease may expire meanwhile.
+        let record = held.as_ref().unwrap_or(&self.store.record);
+        let mut span = start..end.just_before();
+        while span.start < span.end {
+            let middle = span.start.after(span.end.since(span.start) / 2);
+            if overdue_for(&record.clone().seen(&middle), middle) == Some(due) {
+                span.end = middle;
+            } else {
+                span.start = middle.just_after();
+            }
+        }
+        self.log.overdue.push(Overdue { span: span.start..end, due });
     }
 
     fn is_down(&self) -> bool {
@@ -152,7 +167,6 @@ impl<'a> Loops<'a> {
             Event::Loss => {
                 self.log.kinds.insert(if self.is_down() { "loss in an outage" } else { "loss without an outage" });
                 self.store.record = Record::new(self.store.record.key.clone());
-                self.is_alarmed = false;
             }
             Event::Pause(span) => {
                 self.store.pause(span.end.since(span.start));
@@ -214,6 +228,7 @@ impl<'a> Loops<'a> {
             span: self.store.now..self.store.now,
             host: number,
             name: format!("host{number}-{}", host.renames),
+            is_first: last.is_none(),
             load: Some(index),
             loaded_at: now.reading(),
             schedule: host.schedule,
@@ -221,6 +236,7 @@ impl<'a> Loops<'a> {
             ahead: host.ahead,
         };
         let mut line = run::line(stint.name.clone(), &self.month.schedules[host.schedule].calendar, stint.limits);
+        line.max_run = self.month.max_run;
         if self.month.ordinary == Some(number) {
             stint.load = None;
         } else {
@@ -236,7 +252,7 @@ impl<'a> Loops<'a> {
                 (Some(_), Some(agenda)) => *agenda = agenda.with_new_schedule(now),
                 _ => host.agenda = Some(Agenda::new(now)),
             }
-            host.watcher.get_or_insert_with(|| Watcher::new(&line, self.month.grace, now));
+            host.watcher.get_or_insert_with(|| Watcher::new(number, &line, self.month, now));
         }
         host.stint = Some(index);
         self.log.stints.push(stint);
@@ -272,69 +288,70 @@ impl<'a> Loops<'a> {
             agenda.ask_again(calendar, now);
         }
         let for_job = agenda.next_look(calendar, now).expect("the schedule has times");
-        let next = host.watcher.as_ref().and_then(|it| it.lookout.next_look(now)).map_or(for_job, |at| at.min(for_job));
+        let next = host.watcher.as_ref().expect("a loop has one").poller.next_poll(now).min(for_job);
         if next > now {
             self.plan_wake(number, next);
         } else if host.run.is_none() {
             let mut agenda = *agenda;
-            self.look_with_alarm(stint, &mut agenda, for_job <= now);
+            self.poll(stint, &mut agenda, for_job <= now);
             self.hosts[number].agenda = Some(agenda);
             self.plan_wake(number, now);
         }
     }
 
-    /// Looks at the record for the alarm, and for the `agenda` if that is due.
-    fn look_with_alarm(&mut self, stint: usize, agenda: &mut Agenda, is_agenda_due: bool) {
+    /// Polls the record, and lets the `agenda` look at it if that is due.
+    fn poll(&mut self, stint: usize, agenda: &mut Agenda, is_agenda_due: bool) {
         let Stint { host, ahead, .. } = self.log.stints[stint];
         let now = self.own_time(host);
         let mut watcher = self.hosts[host].watcher.take().expect("a loop has one");
-        watcher.lookout.begin_look();
-        let is_lost = !self.is_down() && watcher.has_lost(self.month, &self.store);
         if is_agenda_due {
-            self.look(stint, agenda);
-        }
-        if self.hosts[host].run.is_some() {
-            watcher.lookout.look_again(now);
-        }
-        if is_lost {
-            self.log.kinds.insert("noticed loss");
-            self.log.noticed_losses.push(self.store.now);
-            agenda.look_at(now);
+            agenda.postpone(now);
         }
         if self.is_down() {
-            agenda.retry(now);
+            self.log.kinds.insert("look in an outage");
+            if is_agenda_due || watcher.poller.awaits_result(now) {
+                self.log.repeated_looks.push((self.store.now, host));
+                agenda.retry(now);
+            }
+            watcher.poller.begin(true, now);
         } else {
-            watcher.look(&self.lines[stint], self.month, &mut self.store, ahead, &mut self.log);
-        }
-        if is_lost || self.is_down() && !is_agenda_due {
-            self.log.repeated_looks.push((self.store.now, host));
+            let look = is_agenda_due.then(|| self.look(stint, agenda));
+            let polled = Polled {
+                line: &self.lines[stint],
+                rule: Some(self.month.alarm),
+                clocks: self.store.clocks(ahead),
+                look: look.as_ref(),
+                has_paused_key: false,
+            };
+            let (has_stored, is_lost) = watcher.poll(polled, self.month, &mut self.store, &mut self.log);
+            if has_stored {
+                self.log.kinds.insert("schedule of a poll");
+                self.log.note_poll(self.month, &self.store, stint, now.reading());
+            }
+            if let Some(mark) = look.and_then(|look| look.mark) {
+                self.store.record.note_job(&self.store.now, &JobNote::Mark(mark));
+            }
+            if is_lost {
+                self.log.kinds.insert("noticed loss");
+                self.log.noticed_losses.push(self.store.now);
+            }
         }
         self.hosts[host].watcher = Some(watcher);
     }
 
-    fn look(&mut self, stint: usize, agenda: &mut Agenda) {
+    /// Lets an agenda look at the record, and plans its run. The caller makes the writes.
+    fn look(&mut self, stint: usize, agenda: &mut Agenda) -> Look {
         let Stint { host, ahead, .. } = self.log.stints[stint];
         let now = self.own_time(host);
-        agenda.postpone(now);
-        if self.is_down() {
-            self.log.kinds.insert("look in an outage");
-            agenda.retry(now);
-            return;
-        }
         self.log.note_contact(self.month, &self.store, stint, now.reading(), true);
         let look = agenda.look(&self.lines[stint], &self.store.record, self.store.clocks(ahead)).expect("it has times");
         agenda.learn(look.finding, &self.timetable(host), now);
-        if let Some(schedule) = &look.schedule {
-            self.store.record.set_schedule(schedule);
-        }
-        if let Some(mark) = look.mark {
-            self.store.record.note_job(&self.store.now, &JobNote::Mark(mark));
-        }
         if look.asks {
             self.log.contacts.last_mut().expect("the look is noted").asks = true;
             let begin = self.store.now.after(self.dice.up_to(SECOND));
             self.hosts[host].run = Some(self.plan(begin, Event::Run(stint, look.finding)));
         }
+        look
     }
 
     /// Takes the steps of a run with the line of a stint, and tells the loop what the run has found.
@@ -383,14 +400,13 @@ impl<'a> Loops<'a> {
             return;
         };
         attempt.is_success = code == 0 && self.store.record.hold(running.lease).is_some();
-        self.is_alarmed &= !attempt.is_success;
         self.store.record.release(&self.store.now, running.lease, Some(run::exit(code, running.occurrence)));
         let host = self.log.stints[stint].host;
         let now = self.own_time(host);
         if self.agenda(stint).is_some()
             && let Some(watcher) = self.hosts[host].watcher.as_mut().filter(|_| code != 0)
         {
-            watcher.lookout.failed(running.fence, now);
+            watcher.poller.failed(running.fence);
         }
         self.report(stint, Some(if code == 0 { running.finding } else { running.finding.failed(now) }));
         self.note_result(stint, code == 0);

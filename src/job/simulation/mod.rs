@@ -2,6 +2,7 @@
 //!
 //! In the months of `fleet`, cron starts `dlock run` on each host. In the months of `loops`, the hosts run `dlock cron`.
 
+mod alarms;
 mod dice;
 mod edits;
 mod fleet;

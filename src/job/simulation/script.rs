@@ -1,5 +1,7 @@
 //! Plays given events on the record of one job, for the tests that are tables.
 
+use std::time::Duration;
+
 use super::run::{self, Ending, Outcome, Store};
 use super::times::{self, DAY};
 use crate::job::{Agenda, Calendar, Finding, JobState, Line, Look, Timetable};
@@ -12,6 +14,7 @@ pub(super) struct Script {
     pub(super) store: Store,
     pub(super) calendar: Calendar,
     pub(super) limits: Limits,
+    pub(super) max_run: Option<Duration>,
     pub(super) agenda: Agenda,
     /// By how many microseconds the clock of the loop is ahead.
     ahead: i64,
@@ -43,6 +46,7 @@ impl Script {
             calendar: calendar("0 3 * * *"),
             limits: Limits { attempts: Some(1), start_within_ms: Some(600_000) },
             agenda: Agenda::new(HostTime::showing(now)),
+            max_run: None,
             ahead: 0,
             attempt: None,
         };
@@ -97,8 +101,12 @@ impl Script {
         self.store.clocks(self.ahead).host
     }
 
-    fn line(&self, host: &str) -> Line {
-        Line { retry_after: Some(times::MINUTE), ..run::line(host.into(), &self.calendar, self.limits) }
+    pub(super) fn line(&self, host: &str) -> Line {
+        Line {
+            retry_after: Some(times::MINUTE),
+            max_run: self.max_run,
+            ..run::line(host.into(), &self.calendar, self.limits)
+        }
     }
 
     pub(super) fn learn(&mut self, finding: Finding) {

@@ -6,6 +6,7 @@ use nix::sys::signal::Signal::{SIGHUP, SIGKILL};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
+use super::alarm_state::RECOVERY;
 use super::{HOLD, Hosts, Loop, check, cron, due_job, write};
 use crate::jobs::schedule::yearly;
 use crate::project::manual::run as shell;
@@ -15,16 +16,16 @@ use crate::support::wall_clock::WallClock;
 use crate::support::{Store, wait_for};
 
 /// An alarm that adds its variables and its input to the file `alarms`, with a form feed after them.
-const ALARM: &str =
+pub(super) const ALARM: &str =
     "DLOCK_ALARM=text=$(cat); printf '%s\\n\\f' \"$DLOCK_REASON $DLOCK_KEY $DLOCK_SCHEDULED|$text\" >>alarms\n";
 
-fn alarms(store: &Store) -> Vec<String> {
+pub(super) fn alarms(store: &Store) -> Vec<String> {
     fs::read_to_string(store.path("alarms")).unwrap_or_default().split_terminator('\x0c').map(String::from).collect()
 }
 
 /// Waits for this number of alarms, and returns the last one.
 #[track_caller]
-fn await_alarm(store: &Store, count: usize) -> String {
+pub(super) fn await_alarm(store: &Store, count: usize) -> String {
     wait_for(&format!("alarm {count}"), || alarms(store).len() >= count);
     let mut all = alarms(store);
     assert_eq!(all.len(), count, "{all:#?}");
@@ -32,20 +33,20 @@ fn await_alarm(store: &Store, count: usize) -> String {
 }
 
 #[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in {text}");
     }
 }
 
 /// Writes a crontab in which only these `jobs` have an alarm.
-fn write_with_alarm(hosts: &Hosts, jobs: &str) {
+pub(super) fn write_with_alarm(hosts: &Hosts, jobs: &str) {
     hosts.write(&format!("{ALARM}{jobs}DLOCK_ALARM=\n"));
 }
 
 /// Lets these minutes pass, and waits until the alarms that the loops have found are sent.
 #[track_caller]
-fn pass(hosts: &Hosts, minutes: &[&str], loops: &[&Loop]) {
+pub(super) fn pass(hosts: &Hosts, minutes: &[&str], loops: &[&Loop]) {
     for minute in minutes {
         hosts.pass(minute, loops);
         let has_alarm = |running: &&Loop| running.children().iter().any(|(_, name)| name != "lock-job");
@@ -163,28 +164,33 @@ fn another_host_sends_the_alarm_for_a_host_that_has_died(store: &Store) {
 }
 
 #[test(quick(file), calm)]
-fn a_job_that_never_starts_gives_an_alarm_unless_a_pause_keeps_it_out(store: &Store) {
+fn a_job_that_never_starts_gives_an_alarm_once_no_pause_keeps_it_out(store: &Store) {
     let hosts = Hosts::at(store, "02:59");
-    let jobs = ["late", "slow --attempts 2 --grace 20m", "paused", "needs-db --also db"];
-    write_with_alarm(&hosts, &jobs.map(|job| format!("# dlock: {job}\n0 3 * * * true\n")).concat());
+    let jobs = ["late --start-within 90s", "slow --attempts 2 --grace 3m", "paused", "needs-db --also db"];
+    let jobs = jobs.map(|job| format!("# dlock: {job}\n0 3 * * * true\n")).concat();
+    write_with_alarm(&hosts, &jobs);
     let running = hosts.start("web1");
     for key in ["late", "slow"] {
         assert!(hosts.run(&["acquire", key, "--ttl", "5h"]).status.success());
     }
-    assert!(hosts.run(&["pause", "paused", "db", "--for", "15m"]).status.success());
+    assert!(hosts.run(&["pause", "paused", "db", "--for", "1h"]).status.success());
     pass(&hosts, &["03:00"], &[&running]);
     wait_for("the refusals", || hosts.run(&["history"]).stdout.matches("skipped").count() >= 4);
-    pass(&hosts, &["03:09"], &[&running]);
+    pass(&hosts, &["03:01"], &[&running]);
     assert!(alarms(store).is_empty());
-    pass(&hosts, &["03:11"], &[&running]);
+    pass(&hosts, &["03:02"], &[&running]);
     assert_has(
         &await_alarm(store, 1),
         &["overdue late ", "too late for a start.\nThe last try was on web1", "skipped: held by"],
     );
-    pass(&hosts, &["03:19", "03:21"], &[&running]);
+    pass(&hosts, &["03:04"], &[&running]);
     assert_has(&await_alarm(store, 2), &["overdue slow ", "its grace is over"]);
-    pass(&hosts, &["05:00", "05:01"], &[&running]);
-    assert_eq!((alarms(store).len(), hosts.run(&["overdue", "paused", "needs-db"]).stdout.lines().count()), (2, 3));
+    pass(&hosts, &["03:14"], &[&running]);
+    for (count, resumed, minute, key) in [(3, "paused", "03:16", "paused"), (4, "db", "03:18", "needs-db")] {
+        assert!(hosts.run(&["resume", resumed]).status.success());
+        pass(&hosts, &[minute], &[&running]);
+        assert_has(&await_alarm(store, count), &[&format!("overdue {key} "), "skipped: paused by"]);
+    }
 }
 
 #[test(quick(file), calm)]
@@ -209,24 +215,27 @@ fn a_running_attempt_gives_an_alarm_only_after_its_grace_and_its_max_run(store: 
 }
 
 #[test(quick(file), calm)]
-fn an_alarm_that_fails_is_tried_ever_more_rarely_even_after_a_success(store: &Store) {
+fn an_alarm_that_fails_is_tried_ever_more_rarely_in_ascii_and_even_after_a_success(store: &Store) {
     let hosts = Hosts::at(store, "02:59");
     let alarm = ALARM.replacen('=', "=test -e online || exit 7; ", 1);
-    hosts.write(&format!("{alarm}# dlock: k\n0,2 3 * * * echo oops; test -e mended\nDLOCK_ALARM=\n"));
+    hosts.write(&format!("{alarm}# dlock: ö\n0,2 3 * * * echo oops; test -e mended\nDLOCK_ALARM=\n"));
     let running = hosts.start("web1");
     pass(&hosts, &["03:00"], &[&running]);
-    running.await_log("the alarm for 'k' has failed: exit 7; dlock tries again in 20s");
+    running.await_log("the alarm for 'ö' has failed: exit 7; dlock tries again in 20s");
     fs::write(store.path("mended"), "").expect("a file");
     for (minute, delay) in [("03:02", "40s"), ("03:03", "1m 20s"), ("03:05", "2m 40s")] {
         pass(&hosts, &[minute], &[&running]);
         running.await_log(&format!("tries again in {delay}\n"));
     }
-    running.await_log("'k' has succeeded");
+    running.await_log("'ö' has succeeded");
     fs::write(store.path("online"), "").expect("a file");
     pass(&hosts, &["03:06"], &[&running]);
     assert!(alarms(store).is_empty());
     pass(&hosts, &["03:08"], &[&running]);
-    assert_has(&await_alarm(store, 1), &["overdue k 2025-03-01T03:00", "The job has succeeded since.\n", "\noops\n"]);
+    let alarm = await_alarm(store, 1);
+    let text = alarm.strip_prefix("overdue ö 2025-03-01T03:00:00+00:00|").expect("the variables are as they were");
+    assert_has(text, &["'\\u{f6}' has no success", "The job has succeeded since.\n"]);
+    assert!(text.is_ascii() && !text.contains("oops"), "{text}");
 }
 
 #[test(ci(file))]
@@ -320,11 +329,11 @@ fn a_job_that_a_user_has_forgotten_is_not_lost(store: &Store) {
 }
 
 #[test(quick(file), calm)]
-fn an_outage_gives_one_alarm_after_five_minutes_and_none_for_the_times_that_it_has_cost(store: &Store) {
+fn an_outage_gives_an_alarm_after_five_minutes_and_then_one_for_the_times_that_it_has_cost(store: &Store) {
     let hosts = Hosts::at(store, "02:59");
     let name_store = |url: &str| fs::write(store.path("url"), url).expect("a file");
     name_store(store.url());
-    let running = start_four_jobs(&hosts, "DLOCK_STORE_FILE=url\n", "false");
+    let running = start_four_jobs(&hosts, &format!("DLOCK_STORE_FILE=url\n{RECOVERY}"), "false");
     name_store("file:/another/store");
     hosts.set("03:00");
     running.await_log("dlock keeps trying");
@@ -334,16 +343,18 @@ fn an_outage_gives_one_alarm_after_five_minutes_and_none_for_the_times_that_it_h
     assert!(alarms(store).is_empty());
     hosts.set("03:06");
     assert_has(&await_alarm(store, 1), &["store dlock@web1 |", "use its store for ", "Jobs that are due: 'a', 'b'\n"]);
-    for (count, time) in (3..).zip(["03:08", "03:30"]) {
+    for (count, time) in (3..).zip(["03:08", "09:30"]) {
         hosts.set(time);
         running.signal(SIGHUP);
         running.await_count("loaded", count);
     }
     name_store(store.url());
-    pass(&hosts, &["03:31", "03:32"], &[&running]);
-    assert_eq!((alarms(store).len(), hosts.run(&["overdue", "a", "b", "c"]).stdout.lines().count()), (1, 4));
-    pass(&hosts, &["09:00"], &[&running]);
-    assert_has(&await_alarm(store, 2), &["overdue d "]);
+    pass(&hosts, &["09:31", "09:32"], &[&running]);
+    await_alarm(store, 3);
+    assert_has(
+        &alarms(store).concat(),
+        &["over: store dlock@web1 |", " can use its store again|", "|4 jobs are overdue"],
+    );
 }
 
 #[test(quick(file))]
@@ -352,6 +363,12 @@ fn slips_in_an_alarm_get_a_warning_or_an_error(store: &Store) {
     for (text, code, words) in [
         (format!("# dlock: k --grace 2h\n{job}"), 0, "crontab:1: '--grace' has no effect without an alarm"),
         (format!("# dlock: k\n{job}DLOCK_ALARM=true\n"), 0, "crontab:3: DLOCK_ALARM holds only for the jobs below it"),
+        (format!("# dlock: k --alarm-after 2h\n{job}"), 0, "crontab:1: '--alarm-after' has no effect without"),
+        (format!("DLOCK_ALARM=true\n# dlock: k --alarm-after 2\n{job}"), 78, "--alarm-after '2' needs a unit"),
+        (format!("DLOCK_ALARM=true\n# dlock: k --alarm-after soon\n{job}"), 78, "crontab:2: --alarm-after"),
+        (format!("DLOCK_RECOVERY=true\n# dlock: k\n{job}"), 0, "DLOCK_RECOVERY has no effect without an alarm"),
+        (format!("DLOCK_RECOVER=true\n# dlock: k\n{job}"), 0, "did you mean DLOCK_RECOVERY?"),
+        (format!("DLOCK_ALARM=true\nDLOCK_RECOVERY=no-such-mailer\n# dlock: k\n{job}"), 127, "crontab:2: "),
         (format!("DLOCK_ALERT=true\n# dlock: k\n{job}"), 0, "did you mean DLOCK_ALARM?"),
         (format!("DLOCK_ALARM=ops@example.org\n# dlock: k\n{job}"), 0, "crontab:1: DLOCK_ALARM needs a command"),
         (format!("DLOCK_ALARM=no-such-mailer ops\n# dlock: k\n{job}"), 127, "crontab:1: "),
@@ -389,13 +406,14 @@ fn a_store_that_is_back_at_a_backup_is_a_loss_and_no_missed_time(store: &Store) 
     running.await_log("'c' has succeeded");
     pass(&hosts, &["03:09"], &[&running]);
     shell(store, "mv locks gone && mv backup locks").is(0, "", "");
-    hosts.set("09:00");
-    // Only the jobs that are due get a look, and 'd' has lost nothing.
+    pass(&hosts, &["03:13"], &[&running]);
+    assert_has(&await_alarm(store, 1), &["lost dlock@web1 |", "has lost: 'a', 'b', 'c'\n"]);
+    pass(&hosts, &["09:00"], &[&running]);
     running.await_log("'d' has succeeded");
     let set = |time: &str| WallClock::set(store, format!("2025-03-02T{time}:00Z").parse().expect("a time"));
     assert!(hosts.run(&["acquire", "a", "--ttl", "23h"]).status.success());
     set("03:00");
-    assert_has(&await_alarm(store, 1), &["lost dlock@web1 |", "has lost: 'a', 'b', 'c'\n"]);
+    running.await_count("'b' has succeeded", 2);
     // A time that is missed after the loss still counts.
     set("03:11");
     assert_has(&await_alarm(store, 2), &["overdue a 2025-03-02T03:00"]);

@@ -1,6 +1,7 @@
 //! `dlock cron`: one crontab on many hosts.
 
 mod alarm;
+mod alarm_state;
 mod by_hand;
 mod file;
 mod fleet;

@@ -95,22 +95,45 @@ fn a_login_that_is_refused_only_before_the_time_of_a_job_delays_nothing() {
         let this_minute = Timestamp::now().as_second() / 60;
         let in_minutes = |count: i64| Timestamp::from_second((this_minute + count) * 60).expect("a time");
         let schedule = in_minutes(4).strftime("%M %H * * *");
-        write(store, &format!("DLOCK_STORE={url}\nDLOCK_ALARM=true\n# dlock: k\n{schedule} true\n"));
+        write(store, &format!("DLOCK_STORE={url}\n# dlock: k\n{schedule} true\n"));
         let hosts = Hosts::at(store, "00:00");
-        WallClock::set(store, in_minutes(0));
+        WallClock::set(store, in_minutes(-7));
         let running = hosts.start_without_store("web1");
         hosts.await_due("k", "");
         wait_for("the end of the look", || running.children().is_empty());
         server.ask(&["ACL", "SETUSER", "app", "off"]);
         // The first probe asks twice, because the server may have refused only a key.
-        for (minutes, count) in [(1, 2), (3, 3)] {
+        for (minutes, count) in [(-2, 2), (3, 3)] {
             WallClock::set(store, in_minutes(minutes));
-            wait_for("a login", || statistic(server, "errorstat_WRONGPASS") >= count && running.children().is_empty());
+            wait_for("a poll", || statistic(server, "errorstat_WRONGPASS") >= count && running.children().is_empty());
         }
         server.ask(&["ACL", "SETUSER", "app", "on"]);
         WallClock::set(store, in_minutes(4));
         assert_eq!(running.count(OUTAGE), 0, "{}", running.log());
         running.await_log("has succeeded");
+    });
+}
+
+#[test(quick(redis), calm)]
+fn a_new_text_in_the_file_with_the_url_ends_the_delay_after_a_refused_login() {
+    on_own_server(|store| {
+        let server = store.server();
+        let name_store = |password: &str| {
+            fs::write(store.path("url"), server.url().replace("//", &format!("//app:{password}@"))).expect("a file");
+        };
+        server.ask(&["ACL", "SETUSER", "app", "on", ">old", "~*", "&*", "+@all"]);
+        name_store("old");
+        let hosts = Hosts::at(store, "02:59");
+        hosts.write(&format!("DLOCK_STORE_FILE=url\n{}", thirty_jobs()));
+        let running = hosts.start("web1");
+        server.ask(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
+        for (count, time) in (2..).zip(["03:00", "03:01:30", "03:04"]) {
+            hosts.set(time);
+            wait_for("a login", || statistic(server, "errorstat_WRONGPASS") >= count && running.children().is_empty());
+        }
+        // The next one is due after four minutes.
+        name_store("new");
+        wait_for("all jobs", || starts(store).len() == 30);
     });
 }
 
@@ -137,7 +160,7 @@ fn a_store_that_takes_no_writes_is_one_outage() {
 }
 
 #[test(quick(redis))]
-fn a_loop_whose_jobs_are_done_leaves_the_store_alone() {
+fn a_loop_whose_jobs_are_done_polls_them_every_five_minutes_on_one_connection() {
     on_own_server(|store| {
         let hosts = Hosts::at(store, "02:59");
         write(store, &format!("{}{}", thirty_jobs(), "# dlock: tick@%H\n0 3 * * * true\n"));
@@ -146,13 +169,14 @@ fn a_loop_whose_jobs_are_done_leaves_the_store_alone() {
         running.await_count("has succeeded", 31);
         wait_for("all connections to end", || statistic(store.server(), "connected_clients") == 1);
         let before = statistic(store.server(), "total_connections_received");
-        for (count, time) in (2..).zip(["03:01", "03:11", "23:00"]) {
+        for (count, time) in (2..).zip(["03:01", "03:02", "03:03", "03:05", "03:07", "03:08"]) {
             hosts.set(time);
             running.signal(SIGHUP);
             running.await_count("loaded", count);
+            wait_for("the end of the poll", || running.children().is_empty());
         }
         // This request has a connection, too.
-        assert_eq!(statistic(store.server(), "total_connections_received"), before + 1);
+        assert_eq!(statistic(store.server(), "total_connections_received"), before + 3);
         assert_eq!(
             open_files(running.pid()).iter().filter(|file| file.starts_with("socket:")).count(),
             2,

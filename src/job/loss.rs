@@ -1,0 +1,38 @@
+//! Tells a record from a new one, or from an older copy, so that a loop notices when its store has lost data.
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobState, Month};
+use crate::model::{Fence, Forgotten};
+
+/// The parts of a record that never go back.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Fingerprint {
+    /// A fence up to which its counts have begun, if it has any.
+    fence: Option<Fence>,
+    success: Option<Fence>,
+    forgotten: Option<Forgotten>,
+}
+
+impl Fingerprint {
+    /// Returns `None` if the key has no schedule.
+    pub(super) fn of(job: JobState) -> Option<Self> {
+        job.schedule()?;
+        let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
+        Some(Self { fence, success: last_success(job), forgotten: job.record.forgotten })
+    }
+
+    /// Returns whether the store has lost the job or its last success since this fingerprint, and no user has forgotten the job.
+    pub(super) fn is_lost(self, job: JobState) -> bool {
+        if job.record.forgotten > self.forgotten {
+            return false;
+        }
+        // Another host may have stored the schedule again, and run the job.
+        let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
+        job.schedule().is_none() || self.fence.is_some_and(is_new) || last_success(job) < self.success
+    }
+}
+
+fn last_success(job: JobState) -> Option<Fence> {
+    job.record.scheduled_success.as_ref().map(|end| end.fence)
+}

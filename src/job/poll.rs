@@ -1,0 +1,230 @@
+//! The polls of the loop of `dlock cron`: when it reads the record of a job, and what it has to send and to store then.
+//!
+//! A poll starts no run. Each look of the job's agenda is a poll, too.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::alarm::Circumstances;
+use super::change::Coverage;
+use super::loss::Fingerprint;
+use super::registration::Registration;
+use super::sent::{Message, Sent, Sequel};
+use super::{Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Rule, Stage, Timetable};
+use crate::model::{Fence, HostTime, Record, Schedule, Timestamp};
+
+/// The time between two polls of a job that has an alarm and is due.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+/// The time between two polls of any other job. They come in its middle, where no job is about to start.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+
+/// How late a poll may come. A later one shows that the loop or its host was frozen.
+const MAX_DELAY: Duration = Duration::from_secs(2 * 60);
+
+/// What a loop remembers between its polls of one job.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Poller {
+    /// When the last poll has begun, and when the next one is planned.
+    began: HostTime,
+    next: HostTime,
+    is_hurried: bool,
+    /// The clocks of the host and of the store at the last answer.
+    answered: Option<(HostTime, Timestamp)>,
+    /// The last moment at which the next answer is in time. It is `None` until the first answer.
+    deadline: Option<Timestamp>,
+    /// The first poll, or the last one that has failed, has come late or has found a pause.
+    watched_since: Timestamp,
+    due: Option<Timestamp>,
+
+    record: Option<Fingerprint>,
+    /// The times up to this one were settled before the store lost data, whatever it says now.
+    settled_until: Option<Timestamp>,
+
+    /// The messages that the loop has sent or seen. The store may have refused their marks, or dropped them.
+    sent: Sent,
+    /// The last failed attempt of this loop.
+    own_failure: Option<Fence>,
+}
+
+/// A job as a poll has read it.
+#[derive(Clone, Copy)]
+pub(crate) struct Polled<'a> {
+    pub(crate) line: &'a Line,
+    /// This is `None` if the job has no alarm.
+    pub(crate) rule: Option<AlarmRule>,
+    pub(crate) clocks: Clocks,
+    /// The look of the job's agenda at the same record, if one was due.
+    pub(crate) look: Option<&'a Look>,
+    /// Whether a key of `--also` is paused. That matters only while the job is due.
+    pub(crate) has_paused_key: bool,
+}
+
+/// The result of a poll. It counts only after the writes.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Poll {
+    poller: Poller,
+    /// Whether the store has lost the job or its last success since the last poll.
+    pub(crate) is_lost: bool,
+    pub(crate) message: Option<Message>,
+}
+
+impl Poller {
+    /// Returns the poller for a job that is loaded `now`. Until the first poll, a time that has only just passed counts as due.
+    pub(crate) fn new(Timetable { calendar, limits }: &Timetable, rule: Option<AlarmRule>, now: HostTime) -> Self {
+        let grace = rule.map_or(GRACE, |rule| rule.grace);
+        let span = limits.start_within().map_or(grace, |window| window.min(grace));
+        Self { due: calendar.next_after(now.reading().before(span)), ..Self::default() }
+    }
+
+    pub(crate) fn next_poll(&self, now: HostTime) -> HostTime {
+        // A clock that is set back must not delay the poll.
+        if self.is_hurried || now < self.began { now } else { self.next }
+    }
+
+    /// Plans a poll for now.
+    pub(crate) const fn hurry(&mut self) {
+        self.is_hurried = true;
+    }
+
+    /// Returns whether the job is due, as far as the loop knows.
+    pub(crate) fn is_due(&self, now: HostTime) -> bool {
+        self.due.is_some_and(|due| due <= self.store_time(now))
+    }
+
+    /// Returns whether the job is due, and has had no alarm for that time.
+    pub(crate) fn awaits_result(&self, now: HostTime) -> bool {
+        self.is_due(now) && self.due > Some(self.sent.time)
+    }
+
+    /// Notes that a poll begins `now`, and returns the poller for it. Unless the poll is learned, it counts as failed.
+    pub(crate) fn begin(&mut self, has_alarm: bool, now: HostTime) -> Self {
+        self.is_hurried = false;
+        self.plan(has_alarm, now);
+        let polling = *self;
+        self.watched_since = self.store_time(now);
+        self.deadline = self.deadline.map(|_| self.store_time(self.next).after(MAX_DELAY));
+        polling
+    }
+
+    /// Plans the next poll. All jobs have the same moments, so that their polls share a connection.
+    fn plan(&mut self, has_alarm: bool, now: HostTime) {
+        self.began = now;
+        self.next = now.next_step(IDLE_INTERVAL, IDLE_INTERVAL / 2);
+        if let Some(due) = self.due.filter(|_| has_alarm) {
+            let due = now.after(due.since(self.store_time(now)));
+            self.next = self.next.min(due.next_step(INTERVAL, Duration::ZERO));
+        }
+    }
+
+    /// Remembers a poll, and returns its message unless the loop has sent that meanwhile.
+    pub(crate) fn learn(&mut self, Poll { poller, message, .. }: Poll) -> Option<Message> {
+        let sent = poller.sent.merge(self.sent, poller.store_time(poller.began));
+        *self = Self { sent, is_hurried: self.is_hurried, own_failure: self.own_failure, ..poller };
+        message.filter(|message| !message.is_among(sent))
+    }
+
+    /// Notes that an attempt of this loop has succeeded `now`.
+    pub(crate) fn succeeded(&mut self, calendar: &Calendar, now: HostTime) {
+        self.due = calendar.next_after(now.reading());
+    }
+
+    /// Notes that the attempt of this loop with this `fence` has failed.
+    pub(crate) const fn failed(&mut self, fence: Fence) {
+        self.own_failure = Some(fence);
+        self.hurry();
+    }
+
+    /// Remembers a message that this loop has sent `at` a moment of the store, or else `now`.
+    pub(crate) fn note_sent(&mut self, message: Message, sequel: Sequel, at: Option<Timestamp>, now: HostTime) {
+        let at = at.unwrap_or_else(|| self.store_time(now));
+        self.sent = self.sent.merge(message.sent(at, sequel), at);
+    }
+
+    /// Returns what the store's clock shows at a moment since the last answer.
+    fn store_time(&self, now: HostTime) -> Timestamp {
+        self.answered.map_or(now.reading(), |(host, store)| store.after(now.since(host)))
+    }
+
+    /// Polls the `record` of a job. Returns the result, and the schedule that the look or the poll has to store.
+    ///
+    /// The record has that schedule afterwards.
+    pub(crate) fn poll(mut self, polled: Polled, record: &mut Record) -> (Poll, Option<Schedule>) {
+        let Polled { line, rule, clocks, look, .. } = polled;
+        let now = clocks.store;
+        let is_lost = self.record.is_some_and(|known| known.is_lost(JobState::of(record, now)));
+        if is_lost {
+            self.settled_until = self.due.map(|due| due.just_before().min(now));
+        }
+        let schedule = look.and_then(|look| look.schedule.clone()).or_else(|| missing_schedule(line, record, clocks));
+        if let Some(schedule) = &schedule {
+            record.set_schedule(schedule);
+        }
+
+        let stored = JobState::of(record, now).with_grace(rule.map_or(GRACE, |rule| rule.grace));
+        let job = stored.settled_until(self.settled_until);
+        let has_pause = polled.has_paused_key || record.pauses().next().is_some();
+        let is_paused = has_pause && !line.info.details().terms.ignore_pause;
+        if is_paused || self.deadline.is_none_or(|deadline| deadline < now) || now < self.watched_since {
+            self.watched_since = now;
+        }
+        self.sent = self.sent.merge(Sent::of(stored), now);
+        let message = match (rule, &line.rule) {
+            (Some(rule), Rule::Scheduled(timetable)) => {
+                let recovery = self.recovery(rule, stored).filter(|_| !job.is_overdue());
+                let (sent, watched_since) = (self.sent, self.watched_since);
+                let alarm = self.alarm(Circumstances { timetable, rule, sent, is_paused, watched_since }, job);
+                alarm.map(Message::Alarm).or(recovery)
+            }
+            _ => None,
+        };
+
+        self.record = Fingerprint::of(stored);
+        self.answered = Some((clocks.host, now));
+        // A run makes its time due, also if the record does not have that time.
+        self.due = job.due().into_iter().chain(look.filter(|look| look.asks).map(Look::time)).min();
+        self.plan(rule.is_some(), clocks.host);
+        self.deadline = Some(self.store_time(self.next).after(MAX_DELAY));
+        (Poll { poller: self, is_lost, message }, schedule)
+    }
+
+    /// Returns the alarm that a job needs. The host of a failure has the output, so the other hosts wait for one poll.
+    ///
+    /// A reminder needs no output.
+    fn alarm(&self, circumstances: Circumstances, job: JobState) -> Option<Alarm> {
+        let alarm = circumstances.alarm(job)?;
+        let has_output = job.due_failure().filter(|end| end.ending.is_some() && Some(end.fence) != self.own_failure);
+        let Some(failure) = has_output.filter(|_| !alarm.is_reminder) else { return Some(alarm) };
+        let earlier = JobState { now: job.now.before(INTERVAL), ..job };
+        (failure.at <= earlier.now && circumstances.alarm(earlier).is_some()).then_some(alarm)
+    }
+
+    /// Returns the recovery for an alarm that a success or a dismissal has ended, or forgets that alarm.
+    fn recovery(&mut self, rule: AlarmRule, job: JobState) -> Option<Message> {
+        if !self.sent.is_open() || !self.sent.is_over(job) {
+            return None;
+        }
+        // An alarm that has ended before the loop began may be years old, unless its sender has expected a recovery.
+        if rule.has_recovery && (self.answered.is_some() || self.sent.is_promised()) {
+            return Some(Message::Recovery(self.sent));
+        }
+        self.sent = self.sent.merge(self.sent.closing(job.now), job.now);
+        None
+    }
+}
+
+/// Returns the schedule of a `line` if the record has none, or if no host has tried the job for the due time of another one.
+///
+/// The last host with the old line may have stored its schedule again before it went away.
+fn missing_schedule(line: &Line, record: &Record, clocks: Clocks) -> Option<Schedule> {
+    let Rule::Scheduled(timetable) = &line.rule else { return None };
+    let job = JobState::of(record, clocks.store);
+    if let Some((stored, due)) = job.schedule().zip(job.due())
+        && (due > job.now || timetable.calendar.equals(stored) || job.is_tried())
+    {
+        return None;
+    }
+    let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
+    Registration::new(check, timetable, Coverage::of(job, &timetable.calendar)).with_future_times(job.now)
+}
