@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use super::view::messages;
-use super::view::paused_keys::{KeyState, all, change_all, patterns, select};
+use super::view::paused_keys::{KeyState, Selected, all, change_all, patterns, select};
 use super::view::scan::Reader;
+use super::view::{lost_times, messages};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
 use crate::config;
@@ -29,10 +29,15 @@ pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitSt
     let listed = super::retry(settings, &*store, || pauses::list(&*store))?;
     let others: Vec<&Pause> = listed.iter().filter(|pause| !names.contains(&pause.pattern)).collect();
     let (mut status, mut result) = (ExitStatus::OK, Ok::<(), StoreError>(()));
+    let mut of_jobs = BTreeSet::new();
     for name in &names {
         let name = Key::parse(name).map_err(ExitError::usage)?;
         match end(settings, &*store, &name, &listed, &by) {
-            Ok(Some(keys)) => report_end(&name, &keys, &others),
+            Ok(Some(Selected { keys, .. })) => {
+                report_end(&name, &keys.iter().map(|(key, _)| key).collect::<Vec<_>>(), &others);
+                let is_of_job = |state: &Result<KeyState, _>| state.as_ref().is_ok_and(|state| state.may_concern_job);
+                of_jobs.extend(keys.into_iter().filter(|(_, state)| is_of_job(state)).map(|(key, _)| key));
+            }
             Ok(None) => {
                 let others =
                     if others.is_empty() { String::new() } else { format!("; these are paused: {}", quoted(&others)) };
@@ -43,6 +48,7 @@ pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitSt
             Err(error) => result = result.and(Err(error)),
         }
     }
+    lost_times::report(Reader::without_retry(&*store), &of_jobs);
     result.map_err(|error| StoreError {
         words: format!("{error}; some keys may still be paused, so run the command again"),
         ..error
@@ -59,7 +65,7 @@ fn end(
     name: &Key,
     listed: &[Pause],
     by: &OwnerInfo,
-) -> Result<Option<Vec<Key>>, StoreError> {
+) -> Result<Option<Selected>, StoreError> {
     let named: Vec<LeaseId> =
         listed.iter().filter(|pause| pause.pattern == name.as_str()).map(|pause| pause.lease).collect();
     let revoke = |key: &Key, leases: &[LeaseId]| {
@@ -103,7 +109,7 @@ fn end(
     ended.and(unlisted).and(read)?;
     let was_paused =
         !named.is_empty() || selected.keys.iter().any(|(key, state)| !found(key, state.as_ref().ok()).is_empty());
-    Ok(was_paused.then(|| selected.keys.into_iter().map(|(key, _)| key).collect()))
+    Ok(was_paused.then_some(selected))
 }
 
 /// Returns the pauses of a key that `dlock resume NAME` ends.
@@ -115,9 +121,9 @@ fn pauses_to_end(key: &Key, state: &KeyState, name: &Key) -> Vec<LeaseId> {
 }
 
 /// Tells the user that a pause has ended. Warns if `others` still include some of its `keys`.
-fn report_end(name: &Key, keys: &[Key], others: &[&Pause]) {
+fn report_end(name: &Key, keys: &[&Key], others: &[&Pause]) {
     let overlaps =
-        |pause: &&Pause| name.is_pattern() && keys.iter().chain([name]).any(|key| matches(&pause.pattern, key));
+        |pause: &&Pause| name.is_pattern() && keys.iter().chain([&name]).any(|key| matches(&pause.pattern, key));
     match &others.iter().copied().filter(overlaps).collect::<Vec<_>>()[..] {
         [] => messages::report(MessageCode::Resumed, &format!("'{name}' is no longer paused")),
         others => log_warn!(Resumed, "the pause of '{name}' has ended, but these pauses remain: {}", quoted(others)),

@@ -236,6 +236,21 @@ fn end_of_missed(job: JobState, open: &OpenTimes) -> Timestamp {
 }
 
 impl JobState<'_> {
+    /// Returns whether a time that could get a start at this `moment` or later has had no success, and can get none now.
+    pub(crate) fn has_lost_time_since(self, moment: Timestamp) -> bool {
+        let lost_time = || {
+            let limits = self.schedule()?.limits;
+            let calendar = Calendar::of(self.schedule()?)?;
+            let mut first = self.due()?.max(limits.first_possible(calendar.occurrence_at(moment)?, moment));
+            if let Some(starts) = self.due_starts().filter(|starts| limits.are_used_up(starts.count)) {
+                first = first.max(starts.time.just_after());
+            }
+            let time = calendar.first_from(first)?;
+            (limits.is_closed(time, self.now) || calendar.next_after(time)? <= self.now).then_some(time)
+        };
+        self.running_attempt().is_none() && lost_time().is_some()
+    }
+
     /// Returns the oldest time without a success and the next scheduled time, if the window allows no start before that.
     pub(crate) fn missed_window(self) -> Option<Range<Timestamp>> {
         let schedule = self.schedule()?;

@@ -37,7 +37,7 @@ pub(super) const PAUSE: Page = Page {
 pub(super) const RESUME: Page = Page {
     about: &[
         "Ends a pause. KEY is the text that was given to dlock pause. It can also be a single lock, which is then taken \
-         out of all pauses.",
+         out of all pauses. dlock names the jobs that have lost a scheduled time.",
     ],
     exit: &[("0", "the pauses have ended"), ("1", "one of the names was not paused")],
     examples: &[("The maintenance is over", "dlock resume 'nightly/*'")],

@@ -4,6 +4,7 @@ pub(super) mod follow;
 pub(super) mod job_state;
 pub(super) mod json;
 pub(super) mod key_filter;
+pub(super) mod lost_times;
 pub(super) mod many_keys;
 pub(super) mod messages;
 pub(super) mod paused_keys;

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use super::lost_times::may_concern_job;
 use super::many_keys::change_each;
 use super::scan::{Reader, Scan};
 use crate::config;
@@ -27,6 +28,7 @@ pub(in crate::command) struct KeyState {
     /// See [`Record::may_miss_pauses`].
     pub(in crate::command) may_miss_pauses: bool,
     pub(in crate::command) was_held: bool,
+    pub(in crate::command) may_concern_job: bool,
     /// The ids and the patterns of the pauses.
     pub(in crate::command) pauses: Vec<(LeaseId, String)>,
 }
@@ -52,7 +54,12 @@ fn state_of((key, read): (Key, Inspected)) -> (Key, Result<KeyState, StoreError>
     let state = read.map(|record| {
         let record = record.unwrap_or_else(|| Record::new(key.clone()));
         let pauses = record.holders.iter().filter_map(|holder| Some((holder.lease, holder.pause.clone()?))).collect();
-        KeyState { may_miss_pauses: record.may_miss_pauses(), was_held: !record.fence.is_none(), pauses }
+        KeyState {
+            may_miss_pauses: record.may_miss_pauses(),
+            was_held: !record.fence.is_none(),
+            may_concern_job: may_concern_job(&record),
+            pauses,
+        }
     });
     (key, state)
 }

@@ -108,6 +108,9 @@ fn the_end_of_a_long_pause_gives_one_message_for_all_hosts_and_no_recovery(store
     wait_for("the refusal", || hosts.run(&["history", "needs-db"]).stdout.contains("paused by"));
     pass(&hosts, &["03:30", "05:01"], &loops);
     let resumed = hosts.run(&["resume", "k*", "often", "db"]);
+    let waiting = "do not start before their next one: 'k0', 'k1', 'k2', 'k3', 'k4', 'needs-db'\n";
+    let dismiss = "run: dlock dismiss k0 k1 k2 k3 k4 needs-db\n";
+    assert_has(&resumed.stderr, &["may start now for their latest one: 'often'\n", waiting, dismiss]);
     assert!(resumed.status.success() && alarms(store).is_empty());
     pass(&hosts, &["05:02"], &loops);
     let list = "|6 jobs are overdue without any attempt:\n  'k0' since 2025-03-01T03:00:00+00:00\n";

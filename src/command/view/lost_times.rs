@@ -1,0 +1,62 @@
+//! Tells which jobs have lost a scheduled time to a pause that has ended.
+
+use std::collections::BTreeSet;
+
+use super::job_state::CATCH_UP;
+use super::key_filter::KeyFilter;
+use super::messages::{MAX_NAMES, names, quote};
+use super::scan::Reader;
+use crate::codes::log_warn;
+use crate::job::JobState;
+use crate::model::{EventKind, Key, Record, RefusedRun, SkipReason, Timestamp};
+use crate::store::Reach;
+
+/// Returns whether a pause of this key may have kept a job out: the key is that of a job, or one that a job has needed.
+pub(super) fn may_concern_job(record: &Record) -> bool {
+    let is_of_job = |run: &RefusedRun| run.skip_reason() == SkipReason::Paused && run.info.details().job_of.is_some();
+    record.schedule.is_some() || record.refused_runs().iter().any(is_of_job)
+}
+
+/// Names the jobs that have lost a time to the pauses of these `resumed` keys.
+pub(in crate::command) fn report(reader: Reader, resumed: &BTreeSet<Key>) {
+    if resumed.is_empty() {
+        return;
+    }
+    let if_lost = |record: Record| {
+        let job = JobState::of(&record, reader.store.now());
+        let has_lost = job.has_lost_time_since(start_of_pause(&record, resumed)?);
+        has_lost.then(|| (record.key.clone(), job.missed_window().is_some()))
+    };
+    let jobs = match KeyFilter::Matching(vec!["*".into()]).fold(reader, Reach::Jobs, if_lost) {
+        Ok(found) => found.records,
+        Err(error) => return log_warn!(Advice, "cannot tell which jobs have lost a time: {error}"),
+    };
+    let [waiting, starting] = [true, false].map(|waits| -> Vec<Key> {
+        jobs.iter().filter(|(_, has_to_wait)| *has_to_wait == waits).map(|(key, _)| key.clone()).collect()
+    });
+    if !starting.is_empty() {
+        log_warn!(LeftOut, "these jobs have lost a time, and may start now for their latest one: {}", names(&starting));
+    }
+    if !waiting.is_empty() {
+        log_warn!(LeftOut, "these jobs have lost a time, and do not start before their next one: {}", names(&waiting));
+        let keys: Vec<String> = waiting.iter().take(MAX_NAMES).map(|key| quote(key.as_str())).collect();
+        log_warn!(Advice, "to run one now, {CATCH_UP}; to give the times up, run: dlock dismiss {}", keys.join(" "));
+    }
+}
+
+/// Returns since when the pause of a `resumed` key has kept the job of a record out, unless its own key is still paused.
+fn start_of_pause(record: &Record, resumed: &BTreeSet<Key>) -> Option<Timestamp> {
+    if record.pauses().next().is_some() {
+        return None;
+    }
+    if resumed.contains(&record.key) {
+        // The fence of a pause is its beginning.
+        let end = record.interventions.iter().rfind(|event| event.kind == EventKind::Resumed)?;
+        return Some(Timestamp::from_micros(end.fence.0));
+    }
+    // The record shows the pause of a key of `--also` only by the runs that it has refused.
+    let is_resumed = |run: &&RefusedRun| run.info.details().busy_key.is_some_and(|key| resumed.contains(&key));
+    let refused = record.refused_runs().iter().filter(|run| run.skip_reason() == SkipReason::Paused);
+    let last = refused.filter(is_resumed).map(|run| run.at).max()?;
+    JobState::of(record, last).due().filter(|due| *due <= last)
+}
