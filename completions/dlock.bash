@@ -299,7 +299,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__cron)
-            opts="-S -q -v -h --dry-run --run --again --add-names --no-prefix --stop-after --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --dry-run --run --again --add-names --test-alarm --no-prefix --stop-after --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

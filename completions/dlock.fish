@@ -114,6 +114,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l dry-run -d 'Start nothing: check the file, the store and the commands, and list the jobs'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l again -d 'With --run: repeat a job that has succeeded'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l add-names -d 'Print the file with a name above each job that has none'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l test-alarm -d 'Run each alarm command and recovery command once, with a test message'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l no-prefix -d 'Pass the output of the jobs on as it is, without their names'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -s v -l verbose -d 'Print more messages'

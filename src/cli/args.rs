@@ -158,6 +158,9 @@ pub(crate) struct Cron {
     /// Print the file with a name above each job that has none
     #[arg(long, conflicts_with_all = ["dry_run", "run"])]
     pub(crate) add_names: bool,
+    /// Run each alarm command and recovery command once, with a test message
+    #[arg(long, conflicts_with_all = ["dry_run", "run", "add_names"])]
+    pub(crate) test_alarm: bool,
     /// Pass the output of the jobs on as it is, without their names
     #[arg(long)]
     pub(crate) no_prefix: bool,

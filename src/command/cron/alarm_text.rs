@@ -267,6 +267,17 @@ impl Sender {
         let summary = format!("dlock cron on {} has loaded its crontab again", self.host);
         Text::new(&summary, &format!("{summary}."))
     }
+
+    /// Returns the text that tries the command in a `variable`.
+    pub(super) fn of_test(&self, variable: &str, keys: &[Key]) -> Text {
+        let Self { host, user, .. } = self;
+        let facts = format!(
+            "This is a test of {variable}, which {user} has started on {host}. It says nothing about the jobs.\n\
+             Jobs with this command: {}",
+            names(keys)
+        );
+        Text::new(&format!("a test of {variable} on {host}"), &facts)
+    }
 }
 
 /// Returns whole lines without secrets and control characters.

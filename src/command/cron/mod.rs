@@ -33,6 +33,7 @@ mod scheduler;
 mod slips;
 mod state;
 mod tell;
+mod test_alarm;
 mod variables;
 
 use self::file::CrontabFile;
@@ -54,6 +55,9 @@ pub(super) fn cron(args: &args::Cron, global: &args::Global) -> Result<ExitStatu
     }
     if args.dry_run {
         return dry_run::dry_run(&file, global);
+    }
+    if args.test_alarm {
+        return test_alarm::run(&file, !args.no_prefix, global);
     }
     match &args.run {
         Some(name) => by_hand::run(&file, name, args.again, global),

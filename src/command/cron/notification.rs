@@ -28,6 +28,7 @@ pub(super) enum Subject {
     Store(Kind),
     Loss,
     File,
+    Test,
 }
 
 impl Notification {
@@ -47,6 +48,7 @@ impl Notification {
             Subject::Store(_) => "store",
             Subject::Loss => "lost",
             Subject::File => "file",
+            Subject::Test => "test",
         }
     }
 
@@ -58,6 +60,7 @@ impl Notification {
             Subject::Group(_) => format!("the {noun} for a group of jobs"),
             Subject::Store(_) | Subject::Loss => format!("the {noun} about the store"),
             Subject::File => format!("the {noun} about the crontab"),
+            Subject::Test => format!("the {noun}"),
         }
     }
 

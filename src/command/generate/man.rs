@@ -100,16 +100,23 @@ const CRON: Page = Page {
          --wait-for-background of dlock run. DLOCK_OPTIONS gives defaults to the lines below it. Without options, a job \
          gets one attempt within ten minutes after its time. A new job is first due at its next time.",
         "DLOCK_ALARM is a command for the jobs below it. One host runs it if a job has used up its attempts, if its window has \
-         closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour. The command gets a text on \
-         stdin, and the name of the job in DLOCK_KEY. It also runs if the store fails for five minutes or loses its jobs, and if \
-         an edit breaks the file.",
+         closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour, and --alarm-after DUR \
+         lets a job fail for that long. The command gets a text on stdin, and one line in DLOCK_SUMMARY. It also runs if the \
+         store fails for five minutes or loses its jobs, and if an edit breaks the file.",
+        "A job gets at most one alarm an hour. If nothing changes, a reminder comes after a day, and then each week. \
+         DLOCK_RECOVERY is a command that runs when the job has succeeded or was dismissed.",
         "After SIGTERM or SIGINT, dlock starts nothing more and waits for the running jobs. A second signal stops them. \
          dlock loads a changed file within seconds, or after SIGHUP. It keeps the old jobs if the file has an error.",
     ],
-    exit: &[("0", "a signal has ended it, or the check has passed"), ("others", "with --run, those of dlock run")],
+    exit: &[
+        ("0", "a signal has ended it, or the check has passed"),
+        ("1", "with --test-alarm, a command has failed"),
+        ("others", "with --run, those of dlock run"),
+    ],
     examples: &[
         ("Give names to the jobs of a crontab", "crontab -l | dlock cron - --add-names >app.crontab"),
         ("Check the file, and list its jobs", "dlock cron app.crontab --dry-run"),
+        ("Try the alarm", "dlock cron app.crontab --test-alarm"),
         ("Run a job by hand after a failure", "dlock cron app.crontab --run nightly"),
     ],
 };
