@@ -33,6 +33,6 @@ fn the_steps_of_the_readme_run_a_crontab_on_two_hosts_with_an_alarm() {
     for running in loops {
         running.stop();
     }
-    assert!(hosts.read("mails").starts_with("-s nightly-report is overdue ops@example.org\n"));
+    assert!(hosts.read("mails").starts_with("-s 'nightly-report' is overdue ops@example.org\n"));
     assert_eq!(hosts.read("attempts"), "attempt\n");
 }
