@@ -112,6 +112,7 @@ fn the_promises_hold_in_the_rare_months_that_have_shown_faults() {
         (10_400_017, 413), // A retry at a moved time counts for a host that has both times.
         (11_500_078, 69),  // A run ends after a later one, which a fast clock has started and the store then loses.
         (14_800_196, 495), // A slow clock runs an earlier time just after a look has found the job done.
+        (15_900_006, 295), // An ordinary line with a slow clock fails for a time before the start of the loops.
     ] {
         assert_eq!(live_with_loops(seed, number).fault, None);
     }
