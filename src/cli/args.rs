@@ -159,7 +159,7 @@ pub(crate) struct Cron {
     #[arg(long, conflicts_with_all = ["dry_run", "run"])]
     pub(crate) add_names: bool,
     /// Run each alarm command and recovery command once, with a test message
-    #[arg(long, conflicts_with_all = ["dry_run", "run", "add_names"])]
+    #[arg(long, conflicts_with_all = ["dry_run", "run", "again", "add_names", "stop_after"])]
     pub(crate) test_alarm: bool,
     /// Pass the output of the jobs on as it is, without their names
     #[arg(long)]
