@@ -6,8 +6,8 @@ use crate::model::{Dismissal, Dismissed, Event, OwnerInfo, Starts, Timestamp};
 impl<'a> JobState<'a> {
     /// Returns the moment up to which users have given up the scheduled times, unless it comes from a wrong clock.
     pub(crate) fn dismissed_until(self) -> Option<Timestamp> {
-        let stored = self.record.dismissals().map(|dismissed| dismissed.until);
-        stored.into_iter().chain(self.settled_until).filter(|until| !self.is_far_ahead(*until)).max()
+        let until = self.record.dismissals()?.until;
+        (!self.is_far_ahead(until)).then_some(until)
     }
 
     pub(super) fn is_dismissed(self, time: Timestamp) -> bool {

@@ -1,9 +1,9 @@
-//! Tells a record from a new one, or from an older copy, so that a loop notices when its store has lost data.
+//! How a loop notices that its store has lost data, and keeps the lost successes from making a job overdue.
 
 use serde::{Deserialize, Serialize};
 
-use super::{JobState, Month};
-use crate::model::{Fence, Forgotten};
+use super::{JobState, Line, Month};
+use crate::model::{Fence, Forgotten, JobNote, OwnerInfo, Timestamp};
 
 /// The parts of a record that never go back.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -31,6 +31,16 @@ impl Fingerprint {
         let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
         job.schedule().is_none() || self.fence.is_some_and(is_new) || last_success(job) < self.success
     }
+}
+
+/// Returns the note that gives up the times `until` a moment, if the `job` or a `planned` run needs one of them again.
+pub(super) fn dismissal(job: JobState, until: Timestamp, planned: Option<Timestamp>, line: &Line) -> Option<JobNote> {
+    if job.first_undismissed().into_iter().chain(planned).min()? > until {
+        return None;
+    }
+    let note = Some("the store has lost the results of these times".into());
+    let by = OwnerInfo { note, program: None, unknown: serde_json::Map::new(), ..line.info.clone() };
+    Some(JobNote::Dismiss(job.record.further_dismissal(until, job.now, &by)))
 }
 
 fn last_success(job: JobState) -> Option<Fence> {

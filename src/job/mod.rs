@@ -52,7 +52,7 @@ pub(crate) use self::look::Look;
 pub(crate) use self::missed::Missed;
 pub(crate) use self::month::Month;
 pub(crate) use self::notice::Notice;
-pub(crate) use self::poll::{Poll, Polled, Poller};
+pub(crate) use self::poll::{Poll, Polled, Poller, Repairs};
 pub(crate) use self::replacement::spares_since_at_further_key;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
 pub(crate) use self::sent::{Message, Sent, Sequel};

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::alarm::Circumstances;
 use super::change::Coverage;
-use super::loss::Fingerprint;
+use super::loss::{Fingerprint, dismissal};
 use super::registration::Registration;
 use super::sent::{Message, Sent, Sequel};
 use super::{Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Rule, Stage, Timetable};
-use crate::model::{Fence, HostTime, Record, Schedule, Timestamp};
+use crate::model::{Fence, HostTime, JobNote, Record, Schedule, Timestamp};
 
 /// The time between two polls of a job that has an alarm and is due.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -37,10 +37,7 @@ pub(crate) struct Poller {
     /// The first poll, or the last one that has failed, has come late or has found a pause.
     watched_since: Timestamp,
     due: Option<Timestamp>,
-
     record: Option<Fingerprint>,
-    /// The times up to this one were settled before the store lost data, whatever it says now.
-    settled_until: Option<Timestamp>,
 
     /// The messages that the loop has sent or seen. The store may have refused their marks, or dropped them.
     sent: Sent,
@@ -68,6 +65,13 @@ pub(crate) struct Poll {
     /// Whether the store has lost the job or its last success since the last poll.
     pub(crate) is_lost: bool,
     pub(crate) message: Option<Message>,
+}
+
+/// What a look or a poll has to store.
+pub(crate) struct Repairs {
+    pub(crate) schedule: Option<Schedule>,
+    /// The dismissal of the times whose successes the store has lost.
+    pub(crate) dismissal: Option<JobNote>,
 }
 
 impl Poller {
@@ -142,37 +146,43 @@ impl Poller {
         self.sent = self.sent.merge(message.sent(at, sequel), at);
     }
 
+    /// Returns the moment up to which the job needed no success at the last answer.
+    fn settled_until(&self) -> Option<Timestamp> {
+        let (_, answered) = self.answered?;
+        Some(self.due?.just_before().min(answered))
+    }
+
     /// Returns what the store's clock shows at a moment since the last answer.
     fn store_time(&self, now: HostTime) -> Timestamp {
         self.answered.map_or(now.reading(), |(host, store)| store.after(now.since(host)))
     }
 
-    /// Polls the `record` of a job. Returns the result, and the schedule that the look or the poll has to store.
-    ///
-    /// The record has that schedule afterwards.
-    pub(crate) fn poll(mut self, polled: Polled, record: &mut Record) -> (Poll, Option<Schedule>) {
+    /// Polls the `record` of a job. The record has the repairs afterwards.
+    pub(crate) fn poll(mut self, polled: Polled, record: &mut Record) -> (Poll, Repairs) {
         let Polled { line, rule, clocks, look, .. } = polled;
         let now = clocks.store;
         let is_lost = self.record.is_some_and(|known| known.is_lost(JobState::of(record, now)));
-        if is_lost {
-            self.settled_until = self.due.map(|due| due.just_before().min(now));
-        }
         let schedule = look.and_then(|look| look.schedule.clone()).or_else(|| missing_schedule(line, record, clocks));
         if let Some(schedule) = &schedule {
             record.set_schedule(schedule);
         }
+        let planned = look.filter(|look| look.asks).map(Look::time);
+        let settled_until = self.settled_until().filter(|_| is_lost);
+        let dismissal = settled_until.and_then(|until| dismissal(JobState::of(record, now), until, planned, line));
+        if let Some(dismissal) = &dismissal {
+            record.note_job(&now, dismissal);
+        }
 
-        let stored = JobState::of(record, now).with_grace(rule.map_or(GRACE, |rule| rule.grace));
-        let job = stored.settled_until(self.settled_until);
+        let job = JobState::of(record, now).with_grace(rule.map_or(GRACE, |rule| rule.grace));
         let has_pause = polled.has_paused_key || record.pauses().next().is_some();
         let is_paused = has_pause && !line.info.details().terms.ignore_pause;
         if is_paused || self.deadline.is_none_or(|deadline| deadline < now) || now < self.watched_since {
             self.watched_since = now;
         }
-        self.sent = self.sent.merge(Sent::of(stored), now);
+        self.sent = self.sent.merge(Sent::of(job), now);
         let message = match (rule, &line.rule) {
             (Some(rule), Rule::Scheduled(timetable)) => {
-                let recovery = self.recovery(rule, stored).filter(|_| !job.is_overdue());
+                let recovery = self.recovery(rule, job).filter(|_| !job.is_overdue());
                 let (sent, watched_since) = (self.sent, self.watched_since);
                 let alarm = self.alarm(Circumstances { timetable, rule, sent, is_paused, watched_since }, job);
                 alarm.map(Message::Alarm).or(recovery)
@@ -180,13 +190,13 @@ impl Poller {
             _ => None,
         };
 
-        self.record = Fingerprint::of(stored);
+        self.record = Fingerprint::of(job);
         self.answered = Some((clocks.host, now));
         // A run makes its time due, also if the record does not have that time.
-        self.due = job.due().into_iter().chain(look.filter(|look| look.asks).map(Look::time)).min();
+        self.due = job.due().into_iter().chain(planned).min();
         self.plan(rule.is_some(), clocks.host);
         self.deadline = Some(self.store_time(self.next).after(MAX_DELAY));
-        (Poll { poller: self, is_lost, message }, schedule)
+        (Poll { poller: self, is_lost, message }, Repairs { schedule, dismissal })
     }
 
     /// Returns the alarm that a job needs. The host of a failure has the output, so the other hosts wait for one poll.

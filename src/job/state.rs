@@ -19,8 +19,6 @@ pub(crate) struct JobState<'a> {
     pub(crate) now: Timestamp,
     /// How long after its scheduled time the job may take to succeed.
     pub(super) grace: Duration,
-    /// The times up to this one count as dismissed. A loop knows that of a record that has lost data.
-    pub(super) settled_until: Option<Timestamp>,
 }
 
 /// A success of a scheduled run.
@@ -45,15 +43,11 @@ pub(crate) enum Attempt<'a> {
 impl<'a> JobState<'a> {
     /// Returns the state at the store's time `now`.
     pub(crate) const fn of(record: &'a Record, now: Timestamp) -> Self {
-        Self { record, now, grace: GRACE, settled_until: None }
+        Self { record, now, grace: GRACE }
     }
 
     pub(crate) const fn with_grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
-    }
-
-    pub(super) const fn settled_until(self, settled_until: Option<Timestamp>) -> Self {
-        Self { settled_until, ..self }
     }
 
     pub(crate) fn schedule(self) -> Option<&'a Schedule> {

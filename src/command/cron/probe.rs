@@ -20,7 +20,7 @@ use crate::command::retry;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::holder::REQUEST_TIMEOUT;
-use crate::job::{Agenda, Clocks, Finding, JobState, Look, Poll, Polled, Poller};
+use crate::job::{Agenda, Clocks, Finding, JobState, Look, Poll, Polled, Poller, Repairs};
 use crate::model::{JobNote, Key, MarkName, Record, Schedule};
 use crate::store::{ErrorKind, Store, StoreError};
 
@@ -59,9 +59,9 @@ pub(super) struct Health {
 struct Inspection<'a> {
     question: &'a Question<'a>,
     look: Option<Look>,
-    /// The schedule that the record had, and the one to store.
+    /// The schedule that the record had.
     stored: Option<Box<Schedule>>,
-    schedule: Option<Schedule>,
+    repairs: Repairs,
     report: Box<Report>,
 }
 
@@ -196,23 +196,28 @@ impl<'a> Inspection<'a> {
         let stored = record.schedule.clone();
         let has_paused_key = job.also.iter().any(|key| paused.contains(key));
         let polled = Polled { line: &job.line, rule: job.alarm_rule(), clocks, look: look.as_ref(), has_paused_key };
-        let (poll, schedule) = poller.poll(polled, &mut record);
+        let (poll, repairs) = poller.poll(polled, &mut record);
         let text =
             poll.message.map(|message| alarm_text::of_message(job, JobState::of(&record, clocks.store), message));
-        Self { question, look, stored, schedule, report: Box::new(Report { poll, text }) }
+        Self { question, look, stored, repairs, report: Box::new(Report { poll, text }) }
     }
 
     /// Returns whether the answer needs no write, and is that of a poll or starts a run.
     fn is_urgent(&self) -> bool {
-        self.schedule.is_none() && !self.question.had_trouble && self.look.as_ref().is_none_or(|look| look.asks)
+        let has_write =
+            self.repairs.schedule.is_some() || self.repairs.dismissal.is_some() || self.question.had_trouble;
+        !has_write && self.look.as_ref().is_none_or(|look| look.asks)
     }
 
     fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
         let key = &self.question.job.key;
-        if let Some(schedule) = &self.schedule {
+        if let Some(schedule) = &self.repairs.schedule {
             store.set_schedule(key, schedule)?;
         }
-        let needs_trial = self.question.had_trouble && self.schedule.is_none();
+        if let Some(dismissal) = &self.repairs.dismissal {
+            store.note_job(key, dismissal, REQUEST_TIMEOUT)?;
+        }
+        let needs_trial = self.question.had_trouble && self.repairs.schedule.is_none();
         let trial = needs_trial.then(|| MarkName::WriteTest.at(store.now().micros()));
         if let Some(mark) = self.look.as_ref().and_then(|look| look.mark.clone()).or(trial) {
             store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
@@ -222,8 +227,8 @@ impl<'a> Inspection<'a> {
 
     /// Logs what was found besides the work, and returns the answer.
     fn conclude(self) -> Answer {
-        let Self { question: Question { job, .. }, look, stored, schedule, report } = self;
-        if let Some(replaced) = stored.filter(|_| schedule.is_some()) {
+        let Self { question: Question { job, .. }, look, stored, repairs, report } = self;
+        if let Some(replaced) = stored.filter(|_| repairs.schedule.is_some()) {
             look_log::log_change(job, &replaced, look.as_ref());
         }
         look.as_ref().inspect(|look| look_log::log(job, look));

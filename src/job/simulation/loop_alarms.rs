@@ -25,7 +25,7 @@ impl Watcher {
     /// Polls the record, stores a schedule and sends a message. Returns whether it has stored one, and whether the job is lost.
     pub(super) fn poll(&mut self, polled: Polled, month: &Month, store: &mut Store, log: &mut Log) -> (bool, bool) {
         let now = store.now;
-        let (poll, schedule) = self.poller.begin(true, polled.clocks.host).poll(polled, &mut store.record);
+        let (poll, repairs) = self.poller.begin(true, polled.clocks.host).poll(polled, &mut store.record);
         let era = self.era.replace(month.era(now));
         assert!(!poll.is_lost || era < self.era, "a loop reports a loss without one\n{month}");
         let job = JobState::of(&store.record, now).with_grace(month.alarm.grace);
@@ -44,6 +44,6 @@ impl Watcher {
             }
             self.poller.note_sent(message, Sequel::Promised, Some(now), polled.clocks.host);
         }
-        (schedule.is_some() && polled.look.is_none_or(|look| look.schedule.is_none()), poll.is_lost)
+        (repairs.schedule.is_some() && polled.look.is_none_or(|look| look.schedule.is_none()), poll.is_lost)
     }
 }
