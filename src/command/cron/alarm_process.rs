@@ -85,10 +85,17 @@ pub(super) fn start(
         };
         let shared = (options.may_log_in && !notification.messages().is_empty()).then(|| sending.send_once());
         let has_store_failed = matches!(shared, Some(Err(_)));
-        // A second alarm does less harm than none.
-        let shared =
-            shared.and_then(|result| result.inspect_err(|error| sending.warn_of_repetition(&error.error)).ok());
-        send(Receipt { delivery: shared.unwrap_or_else(|| sending.send(Review::default())), has_store_failed });
+        let delivery = match shared {
+            Some(Ok(delivery)) => delivery,
+            // The job may have failed again. If not, the next poll raises the recovery once more.
+            _ if matches!(notification.subject, Subject::Job(Message::Recovery(_))) => Delivery::Needless,
+            // A second alarm does less harm than none.
+            _ => {
+                shared.and_then(Result::err).inspect(|error| sending.warn_of_repetition(&error.error));
+                sending.send(Review::default())
+            }
+        };
+        send(Receipt { delivery, has_store_failed });
         sending.command.finish();
     })
 }
