@@ -321,12 +321,14 @@ pub(super) fn by_notifier<'a>(jobs: impl Iterator<Item = &'a Job>, is_recovery: 
 impl Jobs {
     /// Returns the names of the selected jobs, in groups whose alarms reach the same people.
     ///
-    /// Any variable of the user may tell the command who they are.
+    /// Such jobs have the same command, the same `MAILTO`, and the same values of the variables that the command names.
     pub(super) fn by_audience(&self, is_selected: impl Fn(&Job) -> bool) -> Vec<Vec<Key>> {
         let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for job in self.all.iter().filter(|job| job.alarm.is_some() && is_selected(job)) {
+        for job in self.all.iter().filter(|job| is_selected(job)) {
+            let Some(command) = job.notifier(false).map(OsStr::to_string_lossy) else { continue };
+            let words: Vec<&str> = command.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
             let mut variables = self.variables_of(job);
-            variables.retain(|name, _| ![OPTIONS, RECOVERY, CRON_TZ, "DLOCK_NOTE"].contains(name));
+            variables.retain(|name, _| [ALARM, "MAILTO"].contains(name) || words.contains(name));
             groups.entry(variables).or_default().push(job.key.clone());
         }
         groups.into_values().collect()
