@@ -147,6 +147,10 @@ impl Alarms {
             return unstarted.into_values().for_each(|notification| self.outbox.post(notification));
         }
         for keys in jobs.by_audience(|job| unstarted.contains_key(&job.key)) {
+            if let [key] = &keys[..] {
+                self.outbox.post(unstarted[key].clone());
+                continue;
+            }
             let messages = keys.iter().flat_map(|key| unstarted[key].messages()).copied().collect();
             // The process writes the text, because it may leave out the jobs that another host has told of.
             self.outbox.post(Notification::alarm(Subject::Group(messages), keys, Text::default()));
@@ -207,6 +211,13 @@ impl Alarms {
     /// Returns whether a notification is on its way.
     pub(super) fn is_sending(&self) -> bool {
         self.outbox.is_sending()
+    }
+
+    /// Logs the notifications that a loop which ends has not sent.
+    pub(super) fn log_unsent(&self) {
+        for notification in self.outbox.unsent() {
+            log_error!(AlarmFailed, "{} was not sent before the end", notification.name());
+        }
     }
 
     /// Takes the results of the processes.

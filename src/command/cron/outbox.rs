@@ -127,6 +127,10 @@ impl Outbox {
         self.0.iter().any(|pending| pending.process.is_some())
     }
 
+    pub(super) fn unsent(&self) -> impl Iterator<Item = &Notification> {
+        self.0.iter().filter(|pending| pending.process.is_none()).map(|pending| &pending.notification)
+    }
+
     /// Passes the result of each try that has ended to `note`, and kills the processes that are stuck.
     pub(super) fn listen(&mut self, mut note: impl FnMut(&Notification, &Receipt)) {
         let mut failed = Vec::new();

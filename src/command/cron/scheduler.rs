@@ -111,6 +111,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         let channels = scheduler.runs.channels().chain(probe).chain([signals.as_fd()]);
         events.wait(&channels.map(|channel| (channel, PollFlags::POLLIN)).collect::<Vec<_>>(), Some(until));
     }
+    scheduler.alarms.log_unsent();
     Ok(ExitStatus::OK)
 }
 
