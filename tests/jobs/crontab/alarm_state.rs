@@ -125,19 +125,81 @@ fn a_shared_alarm_reaches_each_team_even_if_its_jobs_succeed_before_the_retry(st
     let hosts = Hosts::at(store, "02:59");
     let alarm = ALARM.replacen('=', "=test -e online || exit 7; DLOCK_KEY=$TEAM; ", 1);
     let job = |name| format!("# dlock: {name}\n0 3,6 * * * true\n");
-    let jobs =
-        format!("TEAM=ops\n{}DLOCK_OPTIONS=--ttl 1m\n{}{}TEAM=billing\n{}", job("a"), job("b"), job("c"), job("d"));
+    let [first, second, third, fourth] = ["a", "b", "c", "d"].map(job);
+    let jobs = format!("TEAM=ops\n{first}TASK=import\n{second}{third}TEAM=billing\n{fourth}");
     hosts.write(&format!("{alarm}{jobs}DLOCK_ALARM=\n"));
     let running = hosts.start("web1");
     pass(&hosts, &["03:30"], &[&running]);
-    running.await_count("the alarm for a group of jobs has failed: exit 7", 2);
+    running.await_log("the alarm for a group of jobs has failed: exit 7");
+    running.await_log("the alarm for 'd' has failed: exit 7");
     pass(&hosts, &["06:00"], &[&running]);
     wait_for("the successes", || hosts.run(&["overdue"]).stdout.is_empty());
     fs::write(store.path("online"), "").expect("a file");
     pass(&hosts, &["06:05"], &[&running]);
     await_alarm(store, 2);
-    let line = "  'd' since 2025-03-01T03:00:00+00:00, but it has succeeded by now\n";
-    assert_has(&alarms(store).concat(), &["overdue ops |3 jobs are ", "overdue billing |1 job is ", line]);
+    let line = "  'c' since 2025-03-01T03:00:00+00:00, but it has succeeded by now\n";
+    assert_has(
+        &alarms(store).concat(),
+        &["overdue ops |3 jobs are ", line, "overdue billing 2025", "The job has succeeded since."],
+    );
+}
+
+#[test(quick(file), calm)]
+fn after_a_restore_only_the_times_that_are_missed_since_then_make_a_job_overdue(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    write_with_alarm(&hosts, "# dlock: k\n0 3,4,5 * * * test -e mended\n");
+    let running = hosts.start("web1");
+    pass(&hosts, &["03:00"], &[&running]);
+    running.await_log("the alarm for 'k' is sent");
+    fs::copy(store.key_file("k"), store.path("backup")).expect("a record");
+    fs::write(store.path("mended"), "").expect("a file");
+    pass(&hosts, &["04:00", "04:01"], &[&running]);
+    running.await_log("'k' has succeeded");
+    pass(&hosts, &["04:03"], &[&running]);
+    fs::rename(store.path("backup"), store.key_file("k")).expect("it is ours");
+    pass(&hosts, &["04:08"], &[&running]);
+    assert_has(&await_alarm(store, 2), &["lost dlock@web1 |"]);
+    hosts.run(&["overdue", "k"]).is(0, "", "");
+    assert_has(&hosts.run(&["history", "k"]).stdout, &["dismissed", "the store has lost the results of these times"]);
+
+    assert!(hosts.run(&["pause", "k", "--for", "2h"]).status.success());
+    pass(&hosts, &["05:00", "05:20"], &[&running]);
+    assert!(hosts.run(&["resume", "k"]).status.success());
+    pass(&hosts, &["05:21"], &[&running]);
+    assert_has(&await_alarm(store, 3), &["overdue k 2025-03-01T05:00"]);
+}
+
+#[test(quick(file), calm)]
+fn a_recovery_needs_the_store_and_a_loop_that_ends_names_its_unsent_alarms(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let name_store = |url: &str| fs::write(store.path("url"), url).expect("a file");
+    name_store(store.url());
+    let [alarm, recovery] = [ALARM, RECOVERY].map(|line| line.replacen('=', "=test ! -e offline || exit 7; ", 1));
+    hosts.write(&format!(
+        "DLOCK_STORE_FILE=url\n{alarm}{recovery}# dlock: k\n0 3,4,5 * * * test -e mended\nDLOCK_ALARM=\n"
+    ));
+    let running = hosts.start("web1");
+    pass(&hosts, &["03:00"], &[&running]);
+    running.await_log("the alarm for 'k' is sent");
+    for name in ["mended", "offline"] {
+        fs::write(store.path(name), "").expect("a file");
+    }
+    pass(&hosts, &["04:00", "04:01", "04:03"], &[&running]);
+    running.await_log("the recovery for 'k' has failed: exit 7");
+    name_store("file:/another/store");
+    fs::remove_file(store.path("offline")).expect("it is there");
+    hosts.set("04:30");
+    running.await_log("dlock keeps trying");
+    wait_for("the end of the retry", || running.children().is_empty());
+    assert_eq!(alarms(store).len(), 1);
+    name_store(store.url());
+    pass(&hosts, &["04:31", "04:33"], &[&running]);
+    assert_has(&await_alarm(store, 2), &["over: overdue k "]);
+
+    fs::rename(store.path("mended"), store.path("offline")).expect("it is ours");
+    pass(&hosts, &["05:00", "05:01"], &[&running]);
+    running.await_log("the alarm for 'k' has failed: exit 7");
+    assert_has(&running.stop(), &["the alarm for 'k' was not sent before the end"]);
 }
 
 #[test(quick(file), calm)]
