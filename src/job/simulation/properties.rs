@@ -113,7 +113,9 @@ fn times_without_success(month: &Month, log: &Log) -> impl Iterator<Item = Times
 
 fn unreported_time(month: &Month, log: &Log) -> Option<Timestamp> {
     times_without_success(month, log).find(|time| {
-        let is_alarmed = log.alarms.iter().any(|(moment, due)| due <= time && time <= moment);
+        // If the time has passed during a success, the job may be overdue only since the time after that.
+        let is_outlasted = successes(log).any(|success| success.time < *time && Some(*time) <= success.succeeded);
+        let is_alarmed = log.alarms.iter().any(|(moment, due)| (due <= time || is_outlasted) && time <= moment);
         let reports =
             |attempt: &Attempt| attempt.missed_since.is_some_and(|since| since <= *time && *time < attempt.time);
         !is_alarmed && !log.attempts.iter().any(reports)
