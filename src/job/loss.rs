@@ -12,6 +12,8 @@ pub(super) struct Fingerprint {
     fence: Option<Fence>,
     success: Option<Fence>,
     forgotten: Option<Forgotten>,
+    /// The scheduled time of the last success, or a later moment up to which the times are dismissed.
+    settled_until: Option<Timestamp>,
 }
 
 impl Fingerprint {
@@ -19,7 +21,8 @@ impl Fingerprint {
     pub(super) fn of(job: JobState) -> Option<Self> {
         job.schedule()?;
         let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
-        Some(Self { fence, success: last_success(job), forgotten: job.record.forgotten })
+        let settled_until = job.success().map(|success| success.occurrence.time).max(job.dismissed_until());
+        Some(Self { fence, success: last_success(job), forgotten: job.record.forgotten, settled_until })
     }
 
     /// Returns whether the store has lost the job or its last success since this fingerprint, and no user has forgotten the job.
@@ -31,16 +34,17 @@ impl Fingerprint {
         let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
         job.schedule().is_none() || self.fence.is_some_and(is_new) || last_success(job) < self.success
     }
-}
 
-/// Returns the note that gives up the times `until` a moment, if the `job` or a `planned` run needs one of them again.
-pub(super) fn dismissal(job: JobState, until: Timestamp, planned: Option<Timestamp>, line: &Line) -> Option<JobNote> {
-    if job.first_undismissed().into_iter().chain(planned).min()? > until {
-        return None;
+    /// Returns the note that gives up the settled times, if the `job` or a `planned` run needs one of them again.
+    pub(super) fn dismissal(self, job: JobState, planned: Option<Timestamp>, line: &Line) -> Option<JobNote> {
+        let until = self.settled_until?;
+        if job.first_undismissed().into_iter().chain(planned).min()? > until {
+            return None;
+        }
+        let note = Some("the store has lost the results of these times".into());
+        let by = OwnerInfo { note, program: None, unknown: serde_json::Map::new(), ..line.info.clone() };
+        Some(JobNote::Dismiss(job.record.further_dismissal(until, job.now, &by)))
     }
-    let note = Some("the store has lost the results of these times".into());
-    let by = OwnerInfo { note, program: None, unknown: serde_json::Map::new(), ..line.info.clone() };
-    Some(JobNote::Dismiss(job.record.further_dismissal(until, job.now, &by)))
 }
 
 fn last_success(job: JobState) -> Option<Fence> {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::alarm::Circumstances;
 use super::change::Coverage;
-use super::loss::{Fingerprint, dismissal};
+use super::loss::Fingerprint;
 use super::registration::Registration;
 use super::sent::{Message, Sent, Sequel};
 use super::{Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Rule, Stage, Timetable};
@@ -146,12 +146,6 @@ impl Poller {
         self.sent = self.sent.merge(message.sent(at, sequel), at);
     }
 
-    /// Returns the moment up to which the job needed no success at the last answer.
-    fn settled_until(&self) -> Option<Timestamp> {
-        let (_, answered) = self.answered?;
-        Some(self.due?.just_before().min(answered))
-    }
-
     /// Returns what the store's clock shows at a moment since the last answer.
     fn store_time(&self, now: HostTime) -> Timestamp {
         self.answered.map_or(now.reading(), |(host, store)| store.after(now.since(host)))
@@ -161,14 +155,13 @@ impl Poller {
     pub(crate) fn poll(mut self, polled: Polled, record: &mut Record) -> (Poll, Repairs) {
         let Polled { line, rule, clocks, look, .. } = polled;
         let now = clocks.store;
-        let is_lost = self.record.is_some_and(|known| known.is_lost(JobState::of(record, now)));
+        let lost = self.record.filter(|known| known.is_lost(JobState::of(record, now)));
         let schedule = look.and_then(|look| look.schedule.clone()).or_else(|| missing_schedule(line, record, clocks));
         if let Some(schedule) = &schedule {
             record.set_schedule(schedule);
         }
         let planned = look.filter(|look| look.asks).map(Look::time);
-        let settled_until = self.settled_until().filter(|_| is_lost);
-        let dismissal = settled_until.and_then(|until| dismissal(JobState::of(record, now), until, planned, line));
+        let dismissal = lost.and_then(|lost| lost.dismissal(JobState::of(record, now), planned, line));
         if let Some(dismissal) = &dismissal {
             record.note_job(&now, dismissal);
         }
@@ -196,7 +189,7 @@ impl Poller {
         self.due = job.due().into_iter().chain(planned).min();
         self.plan(rule.is_some(), clocks.host);
         self.deadline = Some(self.store_time(self.next).after(MAX_DELAY));
-        (Poll { poller: self, is_lost, message }, Repairs { schedule, dismissal })
+        (Poll { poller: self, is_lost: lost.is_some(), message }, Repairs { schedule, dismissal })
     }
 
     /// Returns the alarm that a job needs. The host of a failure has the output, so the other hosts wait for one poll.

@@ -23,7 +23,7 @@ pub(super) const ALL: [(&str, Property); 6] = [
     ("an alarm comes although something holds it back", unwanted_alarm),
     ("an alarm is repeated too early", early_alarm),
     ("a recovery is missing", missing_recovery),
-    ("a recovery has no alarm or no success before it", false_recovery),
+    ("a recovery has no alarm, or no success or dismissal before it", false_recovery),
 ];
 
 /// The life of one loop, without a step of its clock.
@@ -217,7 +217,11 @@ fn false_recovery(past: Past) -> Option<Timestamp> {
         let is_second = recoveries[..*index].last().is_some_and(|last| *last > alarm.at);
         // After a loss of data, each loop has only its own memory.
         let is_kept = past.month.era(**at) == 0;
-        if is_kept { is_second || !has_success(alarm.at) } else { !has_success(past.log.alarms[0].at) }
+        if is_kept {
+            return is_second || !has_success(alarm.at);
+        }
+        let since = past.log.alarms[0].at;
+        !has_success(since) && !past.log.dismissals.iter().any(|dismissal| (since..=**at).contains(dismissal))
     };
     recoveries.iter().enumerate().find(is_false).map(|(_, at)| *at)
 }

@@ -26,6 +26,7 @@ impl Watcher {
     pub(super) fn poll(&mut self, polled: Polled, month: &Month, store: &mut Store, log: &mut Log) -> (bool, bool) {
         let now = store.now;
         let (poll, repairs) = self.poller.begin(true, polled.clocks.host).poll(polled, &mut store.record);
+        log.dismissals.extend(repairs.dismissal.map(|_| now));
         let era = self.era.replace(month.era(now));
         assert!(!poll.is_lost || era < self.era, "a loop reports a loss without one\n{month}");
         let job = JobState::of(&store.record, now).with_grace(month.alarm.grace);

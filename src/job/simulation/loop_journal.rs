@@ -22,6 +22,8 @@ pub(super) struct Log {
     /// The messages that the loops have sent.
     pub(super) alarms: Vec<Raised>,
     pub(super) recoveries: Vec<Timestamp>,
+    /// The moments at which a loop has dismissed the times that the store has lost.
+    pub(super) dismissals: Vec<Timestamp>,
     /// The spans in which a pause has held the key.
     pub(super) pauses: Vec<Range<Timestamp>>,
     /// The runs that were killed or have ended with an error of the store, with their hosts.
@@ -140,6 +142,7 @@ impl Log {
             lines.push((*at, format!("alarm for {}: {:?}", format(alarm.time), alarm.reason)));
         }
         lines.extend(self.recoveries.iter().map(|at| (*at, "recovery".into())));
+        lines.extend(self.dismissals.iter().map(|at| (*at, "dismissal".into())));
         let who =
             |stint: usize| format!("host {} with schedule {}", self.stints[stint].host, self.stints[stint].schedule);
         let near = self.contacts.partition_point(|contact| contact.at < around);
