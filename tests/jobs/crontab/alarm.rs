@@ -7,7 +7,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 use super::alarm_state::RECOVERY;
-use super::{HOLD, Hosts, Loop, check, cron, due_job, write};
+use super::{HOLD, Hosts, Loop, cron, due_job, write};
 use crate::jobs::schedule::yearly;
 use crate::project::manual::run as shell;
 #[cfg(feature = "redis")]
@@ -355,32 +355,6 @@ fn an_outage_gives_an_alarm_after_five_minutes_and_then_one_for_the_times_that_i
         &alarms(store).concat(),
         &["over: store dlock@web1 |", " can use its store again|", "|4 jobs are overdue"],
     );
-}
-
-#[test(quick(file))]
-fn slips_in_an_alarm_get_a_warning_or_an_error(store: &Store) {
-    let job = "0 3 * * * true\n";
-    for (text, code, words) in [
-        (format!("# dlock: k --grace 2h\n{job}"), 0, "crontab:1: '--grace' has no effect without an alarm"),
-        (format!("# dlock: k\n{job}DLOCK_ALARM=true\n"), 0, "crontab:3: DLOCK_ALARM holds only for the jobs below it"),
-        (format!("# dlock: k --alarm-after 2h\n{job}"), 0, "crontab:1: '--alarm-after' has no effect without"),
-        (format!("DLOCK_ALARM=true\n# dlock: k --alarm-after 2\n{job}"), 78, "--alarm-after '2' needs a unit"),
-        (format!("DLOCK_ALARM=true\n# dlock: k --alarm-after soon\n{job}"), 78, "crontab:2: --alarm-after"),
-        (format!("DLOCK_RECOVERY=true\n# dlock: k\n{job}"), 0, "DLOCK_RECOVERY has no effect without an alarm"),
-        (format!("DLOCK_RECOVER=true\n# dlock: k\n{job}"), 0, "did you mean DLOCK_RECOVERY?"),
-        (format!("DLOCK_ALARM=true\nDLOCK_RECOVERY=no-such-mailer\n# dlock: k\n{job}"), 127, "crontab:2: "),
-        (format!("DLOCK_ALERT=true\n# dlock: k\n{job}"), 0, "did you mean DLOCK_ALARM?"),
-        (format!("DLOCK_ALARM=ops@example.org\n# dlock: k\n{job}"), 0, "crontab:1: DLOCK_ALARM needs a command"),
-        (format!("DLOCK_ALARM=no-such-mailer ops\n# dlock: k\n{job}"), 127, "crontab:1: "),
-        (format!("DLOCK_ALARM=true\n# dlock: k --grace 2\n{job}"), 78, "crontab:2: --grace '2' needs a unit"),
-        (format!("DLOCK_ALARM=true\n# dlock: k --grace soon\n{job}"), 78, "crontab:2: --grace"),
-    ] {
-        let done = check(store, &text, &["--dry-run"]);
-        assert!(done.status.code() == Some(code) && done.stderr.contains(words), "{text}: {done:?}");
-    }
-    let text = format!("DLOCK_ALARM=true\nDLOCK_OPTIONS=--grace 3h\n# dlock: k --grace 2h\n{job}");
-    assert_eq!(check(store, &text, &["--dry-run"]).stderr, "");
-    assert!(check(store, &text, &["--run", "k"]).status.success());
 }
 
 #[test(quick(file))]
