@@ -62,6 +62,7 @@ fn live_with_loops(seed: u64, number: u64) -> Summary {
     let month = loop_month::Month::generate(&mut dice);
     let log = Loops::live_through(&month, dice);
     let fault = loop_properties::check(&month, &log).err().map(|fault| format!("month {number}: {fault}"));
+    harness::finish_round();
     Summary { fault, attempts: log.attempts.len(), missing: loop_kinds::missing(&month, &log) }
 }
 
