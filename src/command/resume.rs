@@ -4,7 +4,7 @@
 //! that pauses a new key meanwhile either finds that the pause is over, or its key is found.
 //! The keys are searched even if the list no longer has the pause, so that the command can be repeated after an error.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::view::paused_keys::{KeyState, Selected, all, change_all, patterns, select};
 use super::view::scan::Reader;
@@ -29,14 +29,13 @@ pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitSt
     let listed = super::retry(settings, &*store, || pauses::list(&*store))?;
     let others: Vec<&Pause> = listed.iter().filter(|pause| !names.contains(&pause.pattern)).collect();
     let (mut status, mut result) = (ExitStatus::OK, Ok::<(), StoreError>(()));
-    let mut of_jobs = BTreeSet::new();
+    let mut of_jobs = BTreeMap::new();
     for name in &names {
         let name = Key::parse(name).map_err(ExitError::usage)?;
         match end(settings, &*store, &name, &listed, &by) {
             Ok(Some(Selected { keys, .. })) => {
                 report_end(&name, &keys.iter().map(|(key, _)| key).collect::<Vec<_>>(), &others);
-                let is_of_job = |state: &Result<KeyState, _>| state.as_ref().is_ok_and(|state| state.may_concern_job);
-                of_jobs.extend(keys.into_iter().filter(|(_, state)| is_of_job(state)).map(|(key, _)| key));
+                of_jobs.extend(keys.into_iter().filter_map(|(key, state)| Some((key, state.ok()?.concern?))));
             }
             Ok(None) => {
                 let others =

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use super::lost_times::may_concern_job;
+use super::lost_times::Concern;
 use super::many_keys::change_each;
 use super::scan::{Reader, Scan};
 use crate::config;
@@ -28,7 +28,7 @@ pub(in crate::command) struct KeyState {
     /// See [`Record::may_miss_pauses`].
     pub(in crate::command) may_miss_pauses: bool,
     pub(in crate::command) was_held: bool,
-    pub(in crate::command) may_concern_job: bool,
+    pub(in crate::command) concern: Option<Concern>,
     /// The ids and the patterns of the pauses.
     pub(in crate::command) pauses: Vec<(LeaseId, String)>,
 }
@@ -57,7 +57,7 @@ fn state_of((key, read): (Key, Inspected)) -> (Key, Result<KeyState, StoreError>
         KeyState {
             may_miss_pauses: record.may_miss_pauses(),
             was_held: !record.fence.is_none(),
-            may_concern_job: may_concern_job(&record),
+            concern: Concern::of(&record),
             pauses,
         }
     });
