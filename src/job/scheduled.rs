@@ -117,7 +117,7 @@ fn remember(check: Check, timetable: &Timetable) -> Memory {
     }
 }
 
-/// Returns when the job is due with the longest grace. A run does not know the grace of those who read its start.
+/// Returns when the job is due with the longest grace. A run does not know which grace a view or an alarm will use.
 fn latest_due(job: JobState) -> Option<Timestamp> {
     job.with_grace(Duration::MAX).due()
 }
