@@ -1,16 +1,17 @@
-//! Finds the time zone of a schedule. A zone that cannot be loaded is an error, and never replaced by UTC.
+//! Finds the time zone of a schedule. A zone that is named but cannot be loaded is an error, and never replaced by UTC.
 
-use std::env;
+use std::io::ErrorKind;
+use std::{env, fs};
 
 use jiff::tz::{self, TimeZone};
 
 use super::{Origin, Setting, config, zone_hint};
 use crate::exit::ExitError;
 use crate::job::Zone;
-use crate::os::zone_files;
+use crate::os::zone_files::{self, LOCAL_FILE};
 
 /// What to do on a machine without zone files.
-const INSTALL: &str = "install the package 'tzdata', or use '--time-zone UTC'";
+const INSTALL: &str = "install the package 'tzdata'";
 
 pub(crate) const CRON_TZ: &str = "CRON_TZ";
 
@@ -40,7 +41,7 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
     }
     if tz::db().is_definitively_empty() {
         return Err(config(format!(
-            "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}"
+            "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}, or name UTC there"
         )));
     }
     // The hint reads all files.
@@ -49,19 +50,35 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
     Err(if matches!(from, Origin::Flag(_)) { ExitError::usage(message) } else { config(message) })
 }
 
-/// Returns the zone in `TZ`, or else that of `/etc/localtime`.
+/// Returns the zone in `TZ`, or else that of `/etc/localtime`. Without both, it is UTC, as for the C library.
 fn local() -> Result<Zone, ExitError> {
     let variable = env::var_os("TZ").map(|value| value.to_string_lossy().into_owned());
     if let Some(zone) = variable.as_deref().and_then(Zone::named) {
         return Ok(zone);
     }
+    // `dlock cron` has no option for the zone, but this variable works for each verb, and in a crontab.
     zone_files::check_local()
-        .map_err(|why| config(format!("cannot load the local time zone: {why}; name a zone with '--time-zone'")))?;
+        .map_err(|why| config(format!("cannot load the local time zone: {why}; name a zone in {CRON_TZ}")))?;
     let Some(rules) = TimeZone::try_system().ok().filter(|rules| !rules.is_unknown()) else {
-        let source = variable.map_or_else(|| "'/etc/localtime'".into(), |value| format!("TZ='{value}'"));
-        let remedy = if tz::db().is_definitively_empty() { INSTALL } else { "name a zone with '--time-zone'" };
+        if variable.is_none() && is_utc_without_file() {
+            return Ok(Zone { name: "UTC".into(), rules: TimeZone::UTC });
+        }
+        let source = variable.map_or_else(|| format!("'{LOCAL_FILE}'"), |value| format!("TZ='{value}'"));
+        let remedy = if tz::db().is_definitively_empty() {
+            format!("{INSTALL}, or set {CRON_TZ}=UTC")
+        } else {
+            format!("name a zone in {CRON_TZ}")
+        };
         return Err(config(format!("cannot load the local time zone from {source}; {remedy}")));
     };
     let name = rules.iana_name().map(str::to_owned).or(variable).unwrap_or_else(|| "local time".into());
     Ok(Zone { name, rules })
+}
+
+/// Returns whether the file of the local zone is missing, or is a link to UTC. A small image may keep only that link.
+fn is_utc_without_file() -> bool {
+    match fs::read_link(LOCAL_FILE) {
+        Ok(target) => target.ends_with("UTC"),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
 }

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{env, fs};
 
+/// The file of the local zone, unless `TZ` is set.
+pub(crate) const LOCAL_FILE: &str = "/etc/localtime";
+
 /// The size of the largest zone file, in mebibytes. Real ones have a few kibibytes.
 const MAX_FILE_MIB: u64 = 1;
 
@@ -17,7 +20,7 @@ const MAX_ENTRIES: usize = 20_000;
 /// # Errors
 /// Why that cannot be a zone file. A missing file is no error, because `TZ` may be a name or a rule.
 pub(crate) fn check_local() -> Result<(), String> {
-    let variable = env::var_os("TZ").unwrap_or_else(|| "/etc/localtime".into());
+    let variable = env::var_os("TZ").unwrap_or_else(|| LOCAL_FILE.into());
     let path = variable.as_bytes().strip_prefix(b":").map_or(&*variable, OsStr::from_bytes);
     let path = Path::new(path);
     check_file(path)?;

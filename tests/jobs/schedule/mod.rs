@@ -224,24 +224,28 @@ fn the_zone_comes_from_the_flag_the_config_file_the_crontab_or_the_machine() {
 }
 
 #[test]
-fn a_machine_without_zone_files_gets_an_error_and_can_use_utc() {
+fn a_machine_without_zone_files_has_utc_unless_it_names_another_zone() {
     let store = Store::new();
-    let without_zones = |options: &str| {
+    let with_link = |zone: &str, options: &str| {
         let script = format!(
             "mount -t tmpfs none /usr/share/zoneinfo && mount -t tmpfs none /etc && unset TZ && \
-             exec '{DLOCK}' run -S {} k '{}' {options} -- true",
+             if [ -n '{zone}' ]; then ln -s /usr/share/zoneinfo/{zone} /etc/localtime; fi && \
+             exec '{DLOCK}' run -S {} \"k$$\" '{}' {options} -- sh -c 'echo $DLOCK_SCHEDULED | cut -c20-'",
             store.url(),
             yearly()
         );
         finish(crate::support::command("unshare").args(["-rm", "sh", "-c", &script]))
     };
+    let without_zones = |options: &str| with_link("", options);
     let utc = without_zones("--time-zone UTC");
     if utc.stderr.contains("unshare:") || utc.stderr.contains("mount:") {
         skipped("this machine allows no mount namespace");
         return;
     }
-    utc.is(0, "", "");
-    without_zones("").says(78, &["'/etc/localtime'", "tzdata"]);
+    for done in [utc, without_zones(""), with_link("Etc/UTC", "")] {
+        done.is(0, "+00:00\n", "");
+    }
+    with_link("Europe/Berlin", "").says(78, &["'/etc/localtime'", "tzdata", "CRON_TZ=UTC"]);
     without_zones("--time-zone Europe/Berlin").says(78, &["no zone files", "tzdata"]);
 }
 
