@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use nix::poll::PollFlags;
-use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP};
+use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGUSR1, SIGUSR2};
 use nix::sys::wait::WaitPidFlag;
 
 use super::alarm_text::Sender;
@@ -120,8 +120,8 @@ impl Scheduler<'_> {
     fn step(&mut self, signals: &mut SignalReader) -> Option<BootInstant> {
         for signal in signals.take() {
             match signal {
-                SIGCHLD => {}
-                SIGHUP => self.watch.request(),
+                SIGCHLD | SIGUSR1 => {}
+                SIGHUP | SIGUSR2 => self.watch.request(),
                 _ => self.end_by(signal),
             }
         }
