@@ -3,6 +3,7 @@
 //!
 //! Messages go to stderr, as `dlock: …` or as JSON. Only requested output goes to stdout.
 
+mod journal;
 mod keys;
 pub mod live;
 mod redact;
@@ -23,6 +24,7 @@ use crate::codes::MessageCode;
 
 pub use log::Level;
 
+pub(crate) use self::journal::use_journal_priorities;
 pub(crate) use self::keys::{ShownKey, fit_keys, shorten_keys};
 pub use self::redact::{hide_arguments, redact, secrets};
 pub(crate) use self::redact::{hide_command, without_secrets};
@@ -147,7 +149,7 @@ pub(crate) fn print_line(level: Level, code: &str, reason: Option<&str>, message
     let message = &redact(message);
     let line =
         if is_json() { json_line(level, code, reason, message) } else { format!("dlock: {}\n", escape(message)) };
-    live::print_line(&line);
+    live::print_line(&[journal::prefix(level), &line].concat());
 }
 
 pub(crate) fn is_json() -> bool {
