@@ -58,7 +58,7 @@ pub fn main(args: &[OsString]) -> ExitStatus {
     }
     forced_exit::end_process_1_on_request();
     report_panics_as_bugs();
-    let status = catch_bugs(|| parse_and_perform(args));
+    let status = catch_bugs(|| if cron::is_job_of_loop() { perform_job() } else { parse_and_perform(args) });
     #[cfg(feature = "nfs")]
     nfs::end_helper();
     status
@@ -77,6 +77,17 @@ fn report_panics_as_bugs() {
 /// Unwinding stops a running command. The kernel releases the file locks.
 fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
     panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Code::Bug.into())
+}
+
+/// Performs the run whose arguments come from the loop of `dlock cron`.
+fn perform_job() -> ExitStatus {
+    match cron::receive_arguments() {
+        Ok(args) => parse_and_perform(&args),
+        Err(error) => {
+            output::open(Verbosity::Normal, output::Format::Text);
+            report_error(&ExitError::os("cannot hear the loop", &error))
+        }
+    }
 }
 
 /// Parses the arguments, sets up the output and runs the subcommand.

@@ -2,7 +2,6 @@
 //!
 //! Its stdin is a channel to the loop. Once the command runs, the process no longer depends on that.
 
-use std::env;
 use std::ffi::{CStr, OsString};
 use std::fs::File;
 use std::io;
@@ -15,6 +14,7 @@ use nix::unistd::{dup2_stdin, setsid};
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text;
+use super::job_arguments::MARKER;
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
 use super::outage::Trouble;
@@ -34,16 +34,13 @@ use crate::model::Fence;
 use crate::os::{channel, forced_exit};
 use crate::output;
 
-/// The variable that tells a run that a loop has started it.
-pub(super) const MARKER: &str = "DLOCK_CRON_CHANNEL";
-
 /// The signal by which the loop stops a command. The process forwards all others, as each run does.
 pub(super) const STOP_SIGNAL: Signal = Signal::SIGQUIT;
 
 /// The name of the process. `pkill dlock` thus reaches only the loop, which lets its jobs finish.
 const NAME: &CStr = c"lock-job";
 
-/// The first message of the loop. It has what must not stand in the arguments, or has no option.
+/// The message of the loop that follows the arguments. It has what no option can say.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Order {
     /// The identity of the loop's store.
@@ -122,11 +119,6 @@ impl Order {
         let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
         Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), self.look, report)
     }
-}
-
-/// Returns whether a loop has started this run.
-pub(in crate::command) fn is_job_of_loop() -> bool {
-    env::var_os(MARKER).is_some()
 }
 
 /// Performs a run for the loop.

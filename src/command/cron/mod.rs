@@ -16,6 +16,7 @@ mod dry_run;
 mod ending;
 mod file;
 mod fork;
+mod job_arguments;
 mod job_options;
 mod job_output;
 mod job_process;
@@ -37,7 +38,8 @@ mod test_alarm;
 mod variables;
 
 use self::file::CrontabFile;
-pub(super) use self::job_process::{is_job_of_loop, run_job};
+pub(super) use self::job_arguments::{is_job_of_loop, receive_arguments};
+pub(super) use self::job_process::run_job;
 use super::run::Search;
 use super::view::messages;
 use crate::cli::args;

@@ -3,14 +3,13 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::job_options::Purpose;
-use super::job_process::{Halt, MARKER, News, Order, STOP_SIGNAL};
+use super::job_arguments;
+use super::job_process::{Halt, News, Order, STOP_SIGNAL};
 use super::jobs::{Job, Jobs};
 use super::variables::OF_JOB;
 use crate::cli::args;
@@ -43,14 +42,12 @@ impl Runs {
     ) -> io::Result<()> {
         let (channel, other_end) = channel::pair()?;
         let order = Order { look, has_prefix, is_quiet: global.quiet, ..Order::new(jobs, job) };
+        let mut command = job_arguments::send(&channel, job, global)?;
         channel::send(&channel, &order, &[])?;
-        // An upgrade may have replaced the file of the program. This path still has the version that knows the messages.
-        let mut command = Command::new("/proc/self/exe");
-        command.arg0("dlock").args(job.arguments(Purpose::Loop(global)));
         set_variables(&mut command, jobs.settings.for_dlock());
         command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| OF_JOB.contains(name)));
         // The loop waits for all its children in one place, because it may be process 1.
-        let pid = Pid::from_raw(command.env(MARKER, "0").stdin(other_end).spawn()?.id().cast_signed());
+        let pid = Pid::from_raw(command.stdin(other_end).spawn()?.id().cast_signed());
         self.0.push(Process { pid, key: job.key.clone(), channel: Some(channel), has_started: false });
         Ok(())
     }
