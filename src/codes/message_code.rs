@@ -108,6 +108,7 @@ stable_ids! {
     HeadStart "head-start"
     Dismissed "dismissed"
     StartsAgain "starts-again"
+    OtherCommand "other-command"
 }
 
 impl ToValue for MessageCode {

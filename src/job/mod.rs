@@ -23,6 +23,7 @@ mod look;
 mod loss;
 mod missed;
 mod month;
+mod namesake;
 mod notice;
 mod older_schedule;
 mod open_times;

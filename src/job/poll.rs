@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::alarm::Circumstances;
 use super::change::Coverage;
 use super::loss::Fingerprint;
+use super::namesake::Namesakes;
 use super::registration::Registration;
 use super::sent::{Message, Sent, Sequel};
 use super::{Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Rule, Stage, Timetable};
@@ -43,6 +44,7 @@ pub(crate) struct Poller {
     sent: Sent,
     /// The last failed attempt of this loop.
     own_failure: Option<Fence>,
+    namesakes: Namesakes,
 }
 
 /// A job as a poll has read it.
@@ -149,6 +151,11 @@ impl Poller {
     /// Returns what the store's clock shows at a moment since the last answer.
     fn store_time(&self, now: HostTime) -> Timestamp {
         self.answered.map_or(now.reading(), |(host, store)| store.after(now.since(host)))
+    }
+
+    /// Returns a host that runs another command under the name of this job, at most once a day.
+    pub(crate) fn find_namesake<'a>(&mut self, line: &Line, job: JobState<'a>) -> Option<&'a str> {
+        self.namesakes.find(line, job)
     }
 
     /// Polls the `record` of a job. The record has the repairs afterwards.

@@ -1,4 +1,4 @@
-//! Tells commands apart by the names of their programs and scripts. Two jobs that share a key differ in these.
+//! Tells commands apart by their programs and scripts. Two jobs that share a key differ in these.
 
 use std::ffi::{OsStr, OsString};
 
@@ -25,13 +25,30 @@ pub(crate) fn checksum(program: &OsStr, arguments: &[OsString]) -> Option<u16> {
     let mut words = vec![program.to_string_lossy()];
     words.extend(arguments.iter().map(|word| word.to_string_lossy()));
     let words: Vec<&str> = words.iter().map(|word| &**word).collect();
-    let names = programs(&words).join(" ");
-    if names.is_empty() {
+    checksum_of(&programs(&words))
+}
+
+/// Returns a checksum of the programs in a line of shell with their paths, and of its [`first_directory`].
+pub(crate) fn checksum_with_paths(script: &str) -> Option<u16> {
+    checksum_of(&[Vec::from_iter(first_directory(script)), paths(&["sh", "-c", script])].concat())
+}
+
+/// Returns a checksum of these words, or `None` if there is none.
+pub(crate) fn checksum_of(words: &[&str]) -> Option<u16> {
+    let text = words.join(" ");
+    if text.is_empty() {
         return None;
     }
     // A script may have a secret where a name is expected. So few bits do not give it away.
-    let [high, low, ..] = crc32fast::hash(names.as_bytes()).to_be_bytes();
+    let [high, low, ..] = crc32fast::hash(text.as_bytes()).to_be_bytes();
     Some(u16::from_be_bytes([high, low]))
+}
+
+/// Returns the directory of a `cd` at the start of a line of shell.
+pub(crate) fn first_directory(script: &str) -> Option<&str> {
+    let (program, operand) = commands(script).next()?.trim_start_matches(['(', '{', ' ']).split_once([' ', '\t'])?;
+    let directory = operand.trim().trim_matches(['\'', '"']);
+    (program == "cd").then(|| directory.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(directory))
 }
 
 /// Returns the names of the programs and scripts that a line of shell runs.
@@ -39,9 +56,17 @@ pub(crate) fn in_script(script: &str) -> Vec<&str> {
     programs(&["sh", "-c", script])
 }
 
-/// Returns the names of the programs and scripts that a command runs. Other arguments may change from run to run.
+/// Returns the names of the programs and scripts that a command runs.
 fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
-    let file_name = |path: &'a str| path.rsplit('/').next().unwrap_or(path);
+    paths(words).into_iter().map(file_name).collect()
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns the programs and scripts that a command runs, as it names them. Other arguments may change from run to run.
+fn paths<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let is_interpreter = |path| INTERPRETERS.contains(&file_name(path).trim_end_matches(|c: char| !c.is_alphabetic()));
     let is_no_program =
         |word: &&str| word.contains('=') || word.starts_with(|c: char| "-<>".contains(c) || c.is_ascii_digit());
@@ -51,25 +76,25 @@ fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let has_option = |letter| options.iter().any(|word| !word.starts_with("--") && word.ends_with(letter));
     match (file_name(program), operands.first()) {
         (name, _) if WRAPPERS.contains(&name) => {
-            programs(&arguments[arguments.iter().copied().take_while(is_no_program).count()..])
+            paths(&arguments[arguments.iter().copied().take_while(is_no_program).count()..])
         }
         (name, Some(script)) if name.ends_with("sh") && has_option('c') => {
             let words_of = |command: &'a str| command.split_whitespace().skip_while(is_no_program).collect::<Vec<_>>();
             commands(script)
-                .flat_map(|command| programs(&words_of(command)))
-                .filter(|name| !NO_PROGRAMS.contains(name))
+                .flat_map(|command| paths(&words_of(command)))
+                .filter(|path| !NO_PROGRAMS.contains(&file_name(path)))
                 .collect()
         }
         (name, Some(script)) if is_interpreter(program) && (options.is_empty() || name.ends_with("sh")) => {
-            vec![file_name(script)]
+            vec![script]
         }
         (name, Some(module)) if name.starts_with("python") && has_option('m') => vec![module],
         // Only its ending tells a script from the value of an option.
-        (name, _) if is_interpreter(program) => {
+        _ if is_interpreter(program) => {
             let operand = operands.iter().copied().find(|word| !is_no_program(word));
-            vec![operand.filter(is_script).map_or(name, file_name)]
+            vec![operand.filter(is_script).unwrap_or(program)]
         }
-        (name, _) => vec![name],
+        _ => vec![program],
     }
 }
 
@@ -88,7 +113,21 @@ fn commands(script: &str) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
-    use super::programs;
+    use super::{checksum_with_paths, programs};
+
+    #[test]
+    fn the_lines_of_two_applications_differ_in_a_path_or_in_their_directory() {
+        for (one, other, is_same) in [
+            ("/srv/shop/backup", "/srv/blog/backup", false),
+            ("cd /srv/shop && ./backup", "cd /srv/blog && ./backup", false),
+            ("cd '/srv/my shop'; make", "cd '/srv/my blog'; make", false),
+            ("(cd /srv/shop && make) >log", "(cd /srv/blog && make) >log", false),
+            ("nice php /srv/shop/artisan backup", "nice php /srv/blog/artisan backup", false),
+            ("cd /srv/shop && ./backup --all >a.log", "cd \"/srv/shop/\" && ./backup --host web2", true),
+        ] {
+            assert_eq!(checksum_with_paths(one) == checksum_with_paths(other), is_same, "{one}");
+        }
+    }
 
     #[test]
     fn a_command_is_known_by_its_programs_and_scripts() {

@@ -37,6 +37,8 @@ pub(crate) struct Details {
     pub(crate) is_unfinished_pause: bool,
     /// Whether a user takes a key out of pauses that go on for other keys.
     pub(crate) is_exemption: bool,
+    /// A checksum of the programs of a crontab's job, with their paths. Version 0.6.0 has none.
+    pub(crate) paths: Option<u16>,
 }
 
 /// A keeper and the process that it guards, each as the text of its `ProcessIdentity`.
@@ -94,6 +96,7 @@ impl OwnerInfo {
             keeper_processes: read(fields, "keeper_processes"),
             is_unfinished_pause: fields.contains_key("unfinished"),
             is_exemption: fields.contains_key("exemption"),
+            paths: read(fields, "paths"),
         }
     }
 
@@ -112,6 +115,7 @@ impl OwnerInfo {
         write(fields, "keeper_processes", &old.keeper_processes, &new.keeper_processes);
         write(fields, "unfinished", &old.is_unfinished_pause, &new.is_unfinished_pause);
         write(fields, "exemption", &old.is_exemption, &new.is_exemption);
+        write(fields, "paths", &old.paths, &new.paths);
         self
     }
 

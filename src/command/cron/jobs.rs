@@ -16,7 +16,7 @@ use crate::config::settings::Settings;
 use crate::config::{self, CRON_TZ, Overrides, RunOptions};
 use crate::crontab::{self, Crontab, Entry, Remark, Variable};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::job::{AlarmRule, Line, MARGIN, OnBusy, Rule, Timetable};
+use crate::job::{AlarmRule, Line, MARGIN, OnBusy, Rule, Timetable, programs};
 use crate::model::Key;
 use crate::output::{self, Level};
 
@@ -247,7 +247,8 @@ impl<'a> Reader<'a> {
         let retry_after = config::retry_after(&run).map_err(words).map_err(error)?;
         let report = run.report.clone();
         self.slips.check_retries(entry, &rule, retry_after);
-        let resolved = RunOptions::from_args(run, &settings).map_err(words).map_err(error)?;
+        let mut resolved = RunOptions::from_args(run, &settings).map_err(words).map_err(error)?;
+        resolved.request.details.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
         let line = Line {
             rule,
             info: resolved.request.info(),

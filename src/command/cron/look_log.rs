@@ -1,4 +1,4 @@
-//! Logs what a look has found besides its work: a changed schedule, and the times that get no run.
+//! Logs what a look has found besides its work: a changed schedule, another job of the same name, and the times that get no run.
 
 use super::jobs::Job;
 use super::tell::tell;
@@ -26,6 +26,17 @@ pub(super) fn log_change(job: &Job, stored: &Schedule, look: Option<&Look>) {
         next_run.unwrap_or_default()
     );
     tell(MessageCode::OtherSchedule, &message);
+}
+
+/// Logs that a `host` has run another command under the name of a job. No alarm tells of that, so `-q` does not hide it.
+pub(super) fn log_namesake(job: &Job, host: &str) {
+    let message = format!(
+        "'{}' has run on {host} with another program or directory, and each time gets only one of the two commands; \
+         unless an edit has yet to reach all hosts, give each job a name of its own, or each crontab its own 'prefix' in \
+         the URL of the store",
+        job.key
+    );
+    output::print_always(Level::Warn, MessageCode::OtherCommand, &message);
 }
 
 fn next_run(job: &Job, look: &Look) -> String {

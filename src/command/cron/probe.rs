@@ -62,6 +62,8 @@ struct Inspection<'a> {
     /// The schedule that the record had.
     stored: Option<Box<Schedule>>,
     repairs: Repairs,
+    /// A host that runs another command under the name of the job.
+    namesake: Option<String>,
     report: Box<Report>,
 }
 
@@ -187,7 +189,8 @@ impl<'a> Inspection<'a> {
         store: &dyn Store,
         jobs: &Jobs,
     ) -> Self {
-        let Question { job, agenda, poller, .. } = *question;
+        let Question { job, agenda, mut poller, .. } = *question;
+        let namesake = poller.find_namesake(&job.line, JobState::of(&record, clocks.store)).map(String::from);
         let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
         if let Some(look) = &mut look {
             // After an error, the planned run reports it.
@@ -199,7 +202,7 @@ impl<'a> Inspection<'a> {
         let (poll, repairs) = poller.poll(polled, &mut record);
         let text =
             poll.message.map(|message| alarm_text::of_message(job, JobState::of(&record, clocks.store), message));
-        Self { question, look, stored, repairs, report: Box::new(Report { poll, text }) }
+        Self { question, look, stored, repairs, namesake, report: Box::new(Report { poll, text }) }
     }
 
     /// Returns whether the answer needs no write, and is that of a poll or starts a run.
@@ -227,7 +230,8 @@ impl<'a> Inspection<'a> {
 
     /// Logs what was found besides the work, and returns the answer.
     fn conclude(self) -> Answer {
-        let Self { question: Question { job, .. }, look, stored, repairs, report } = self;
+        let Self { question: Question { job, .. }, look, stored, repairs, namesake, report } = self;
+        namesake.inspect(|host| look_log::log_namesake(job, host));
         if let Some(replaced) = stored.filter(|_| repairs.schedule.is_some()) {
             look_log::log_change(job, &replaced, look.as_ref());
         }

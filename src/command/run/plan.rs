@@ -12,7 +12,7 @@ use crate::config::settings::Settings;
 use crate::config::slips::Slip;
 use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::exit::ExitError;
-use crate::job::programs::is_placeholder;
+use crate::job::programs::{checksum_with_paths, is_placeholder};
 use crate::job::{Finding, Rule};
 use crate::model::{Key, LeaseId, Record, Schedule};
 use crate::store::Store;
@@ -57,7 +57,9 @@ impl Plan {
         look: Option<Finding>,
         report: &mut RunReport,
     ) -> Result<Self, ExitError> {
+        let paths = args.command.last().and_then(|script| checksum_with_paths(&script.to_string_lossy()));
         let mut plan = Self::resolve(args, None, settings, report)?;
+        plan.options.request.details.paths = paths;
         plan.catch_up.iter_mut().for_each(|catch_up| catch_up.may_differ = true);
         if let Some(job) = &mut plan.job {
             job.line.emptied_file = None;
