@@ -28,6 +28,7 @@ mod outage;
 mod outbox;
 mod probe;
 mod records;
+mod release_link;
 mod reload;
 mod runs;
 mod scheduler;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::file::{CrontabFile, SETTLING};
 use super::jobs::{self, Jobs};
+use super::release_link::ReleaseLink;
 use crate::cli::args;
 use crate::clock::BootInstant;
 use crate::crontab::Remark;
@@ -31,6 +32,7 @@ pub(super) struct Watch {
     next_refresh: BootInstant,
     /// Whether the user has asked for a reload.
     is_requested: bool,
+    link: Option<ReleaseLink>,
 }
 
 /// The jobs of a file that was loaded again.
@@ -48,8 +50,8 @@ pub(super) struct Refusal {
 }
 
 impl Watch {
-    /// Begins to watch a file whose `text` was loaded with these `warnings`.
-    pub(super) fn new(text: Vec<u8>, warnings: Vec<Remark>) -> Self {
+    /// Begins to watch a `file` whose `text` was loaded with these `warnings`.
+    pub(super) fn new(file: &CrontabFile, text: Vec<u8>, warnings: Vec<Remark>) -> Self {
         let now = BootInstant::now();
         Self {
             known: Ok(text),
@@ -58,6 +60,7 @@ impl Watch {
             next_read: now.after(INTERVAL),
             next_refresh: now.after(REFRESH),
             is_requested: false,
+            link: ReleaseLink::new(file.path()),
         }
     }
 
@@ -80,19 +83,23 @@ impl Watch {
         global: &args::Global,
         loaded: &Jobs,
     ) -> Option<Result<Reloaded, Refusal>> {
-        let is_expected = self.read(file)?;
-        match self.load(file, global, loaded) {
+        if BootInstant::now() < self.next_read {
+            return None;
+        }
+        let result = self.read(file).and_then(|is_expected| match self.load(file, global, loaded) {
             Ok(jobs) => Some(Ok(Reloaded { jobs, is_expected })),
             Err(refusal) => is_expected.then_some(Err(refusal)),
+        });
+        // A new text may have mended the lines.
+        if let (Some(link), None) = (&mut self.link, &self.candidate) {
+            link.check(file.path(), if let Some(Ok(reloaded)) = &result { &reloaded.jobs } else { loaded });
         }
+        result
     }
 
     /// Takes a text as known once two reads have found it. Returns `None` until then, and else whether it is news.
     fn read(&mut self, file: &CrontabFile) -> Option<bool> {
         let now = BootInstant::now();
-        if now < self.next_read {
-            return None;
-        }
         self.next_read = now.after(INTERVAL);
         let text = if file.is_stream() { self.known.clone() } else { file.read().map_err(|it| it.error.to_string()) };
         let is_expected = self.is_requested || text != self.known;

@@ -11,6 +11,7 @@ mod output;
 mod released;
 mod reload;
 mod signals;
+mod surroundings;
 mod test_alarm;
 mod times;
 
