@@ -219,6 +219,9 @@ pub(crate) struct Pause {
     /// How long, at most 30d
     #[arg(long = "for", value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) duration: String,
+    /// Wait at most DUR until the locks have no holder
+    #[arg(short, long, value_name = "DUR", allow_hyphen_values = true)]
+    pub(crate) wait: Option<String>,
     /// The reason, shown by status and to all who want the lock
     #[arg(long, value_name = "TEXT")]
     pub(crate) note: Option<String>,

@@ -5,24 +5,33 @@
 
 use std::time::Duration;
 
-use super::view::key_filter::KeyFilter;
+use super::lease::enclosing_run::surrounds_this_process;
+use super::view::key_filter::{KeyFilter, ReadResult};
 use super::view::paused_keys::{Selected, change_all, select};
 use super::view::scan::Reader;
 use super::view::{messages, similar_key};
 use crate::cli::args;
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
-use crate::exit::{ExitError, ExitStatus};
+use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, pauses};
-use crate::model::{Key, Pause, Record};
+use crate::model::{Holder, Key, Pause, Record};
 use crate::store::{OpenMode, Reach, Store, StoreError};
 
-/// Pauses keys. Their present holders go on.
+/// The time between two reads of the keys that are still held.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Pauses keys. Their present holders go on, and `--wait` waits for them.
 pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let names: Vec<Key> = pause.keys.iter().map(|name| config::key(name)).collect::<Result<_, _>>()?;
     let duration = config::pause_duration(&pause.duration)?;
+    let wait = pause.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
+    if wait > Some(duration) {
+        log_warn!(UselessSetting, "the wait ends with the pause; make '--for' longer than '--wait'");
+    }
+    let deadline = wait.map(|wait| BootInstant::now().after(wait.min(duration)));
     let info = config::operator(pause.note);
     let store = super::open(settings, OpenMode::Lock)?;
     let reader = Reader::new(settings, &*store);
@@ -44,15 +53,20 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         let paused = listed.and(mark(settings, &*store, &selected, &pause, end));
         let paused = paused.and_then(|()| finish(settings, &*store, &selected, &pause, end));
         let paused = paused.map(|holds| all_hold &= holds);
-        let busy = still_held(reader, pause.pattern).map(|keys| held.extend(keys));
+        let busy = still_held(reader, &KeyFilter::Matching(vec![pause.pattern]));
+        let busy = busy.map(|found| held.extend(found.records));
         result = result.and(paused.map_err(unfinished)).and(busy);
     }
-    if !held.is_empty() {
+    if !held.is_empty() && deadline.is_none() {
         log_warn!(KeysHeld, "{} still held; a pause does not stop running commands", messages::held(&held));
     }
     result?;
     similar_key::warn_of_typos(&*store, &names);
-    Ok(if all_hold { ExitStatus::OK } else { super::resume::NOT_PAUSED })
+    match deadline {
+        _ if !all_hold => Ok(super::resume::NOT_PAUSED),
+        Some(deadline) => await_holders(settings, &*store, &names, deadline),
+        None => Ok(ExitStatus::OK),
+    }
 }
 
 /// Writes the entry of a pause that lasts until the time `end` of this machine.
@@ -103,8 +117,41 @@ fn mark(
     })
 }
 
-/// Returns the keys of a pattern that are held by a run or a script.
-fn still_held(reader: Reader, pattern: String) -> Result<Vec<Key>, StoreError> {
-    let if_held = |record: Record| record.holders.iter().any(|holder| !holder.is_cooling()).then_some(record.key);
-    Ok(KeyFilter::Matching(vec![pattern]).fold(reader, Reach::Live, if_held)?.records)
+/// Returns the keys that a run or a script holds. A holder around this process does not count: it waits for this process.
+fn still_held(reader: Reader, filter: &KeyFilter) -> Result<ReadResult<Key>, StoreError> {
+    let counts = |holder: &Holder| !holder.is_cooling() && !surrounds_this_process(holder);
+    filter.fold(reader, Reach::Live, |record: Record| record.holders.iter().any(counts).then_some(record.key))
+}
+
+/// Waits until the paused keys have no holder. Returns code 75 if they still have one at the `deadline`.
+fn await_holders(
+    settings: &Settings,
+    store: &dyn Store,
+    names: &[Key],
+    deadline: BootInstant,
+) -> Result<ExitStatus, ExitError> {
+    let reader = Reader::new(settings, store).of_all_parts();
+    let all = KeyFilter::Matching(names.iter().map(Key::to_string).collect());
+    let mut held = still_held(reader, &all)?.records;
+    if !held.is_empty() && !deadline.left().is_zero() {
+        messages::report(MessageCode::Waiting, &format!("{} still held; waiting", messages::held(&held)));
+    }
+    while !held.is_empty() {
+        if deadline.left().is_zero() {
+            log_error!(Busy, "gave up the wait, but did not end the pause; still held: {}", messages::names(&held));
+            return Ok(Code::Busy.into());
+        }
+        clock::sleep(POLL_INTERVAL.min(deadline.left()));
+        // A list of the store is expensive, so it only confirms the end. A run with `--ignore-pause` may have begun.
+        held = still_held(reader, &KeyFilter::Named(held))?.records;
+        if held.is_empty() {
+            held = still_held(reader, &all)?.records;
+        }
+    }
+    let listed = super::retry(settings, store, || pauses::list(store))?;
+    if let Some(name) = names.iter().find(|name| listed.iter().all(|pause| pause.pattern != name.as_str())) {
+        log_error!(NotPaused, "'{name}' is not paused: the pause has ended during the wait");
+        return Ok(super::resume::NOT_PAUSED);
+    }
+    Ok(ExitStatus::OK)
 }

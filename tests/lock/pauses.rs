@@ -252,3 +252,35 @@ fn a_pause_needs_a_time_and_keys() {
     store.run(&["pause", "", "--for", "1h"]).says(64, &["a key needs at least one character"]);
     assert!(store.is_untouched());
 }
+
+#[test(quick(file, redis), all(every_store))]
+fn a_pause_can_wait_for_the_holders_of_its_keys(store: &Store) {
+    let [first, second, _other] = ["app/a", "app/b", "other"].map(|key| store.hold(key));
+    store.run(&["pause", "app/*", "--for", "1h", "--wait", "0"]).says(75, &["still held: 'app/a', 'app/b'"]);
+    store.run(&["run", "-n", "app/new", "--", "true"]).says(75, &["is paused"]);
+    let mut pause = Running::start(&mut store.dlock(&["pause", "-v", "app/*", "--for", "1h", "--wait", "10m"]));
+    pause.await_message("are still held; waiting");
+    first.finish().is(0, "", "");
+    store.run(&["pause", "app/*", "--for", "1h", "-w", "300ms"]).says(75, &["still held: 'app/b'"]);
+    assert!(!pause.has_ended());
+    second.finish().is(0, "", "");
+    assert!(pause.finish().status.success());
+    store.run(&["run", "-n", "app/a", "--", "true"]).says(75, &["is paused"]);
+}
+
+#[test]
+fn the_wait_of_a_pause_ignores_its_own_run_and_fails_if_the_pause_ends() {
+    let store = Store::new();
+    store.run(&["run", "deploy", "--", DLOCK.path(), "pause", "*", "--for", "1h", "-w", "10m"]).is(0, "", "");
+    store.run(&["resume", "*"]).is(0, "", "");
+    let holder = store.hold("k");
+    let mut pause = Running::start(&mut store.dlock(&["pause", "-v", "k", "--for", "1h", "--wait", "10m"]));
+    pause.await_message("waiting");
+    store.run(&["resume", "k"]).is(0, "", "");
+    holder.finish().is(0, "", "");
+    let done = pause.finish();
+    assert!(done.status.code() == Some(1) && done.stderr.contains("has ended during the wait"), "{done:#?}");
+    store.run(&["pause", "k", "--for", "1m", "--wait", "1h"]).says(0, &["make '--for' longer than '--wait'"]);
+    store.run(&["pause", "typo", "--for", "1m", "--wait", "soon"]).says(64, &["--wait"]);
+    store.run(&["run", "-n", "typo", "--", "true"]).is(0, "", "");
+}

@@ -50,7 +50,7 @@ fn is_inside(run: &EnclosingRun, holder: &Holder) -> bool {
 }
 
 /// Returns whether a stop of this holder would stop this process, too.
-pub(super) fn surrounds_this_process(holder: &Holder) -> bool {
+pub(in crate::command) fn surrounds_this_process(holder: &Holder) -> bool {
     process::enclosing_runs().iter().any(|run| is_inside(run, holder))
         || holder.has_keeper() && !kept::is_for_stranger(holder)
 }

@@ -215,6 +215,7 @@ macro_rules! released_verbs {
                     args::Subcommand::Dismiss(_) => Some("dismiss"),
                     args::Subcommand::Run(run) if run.dry_run => Some("--dry-run"),
                     args::Subcommand::Run(run) if run.catch_up => Some("--catch-up"),
+                    args::Subcommand::Pause(pause) if pause.wait.is_some() => Some("--wait"),
                     _ => None,
                 }
             }

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::hosts::Hosts;
 use super::{blocks_in, crontab_jobs, page};
-use crate::support::{Running, has, wait_for};
+use crate::support::{Running, Store, has, wait_for};
 
 const NIGHT: [&str; 2] = ["03-02 03:00", "03-02 03:10"];
 const LATER: [&str; 2] = ["03-02 03:20", "03-02 03:30"];
@@ -223,4 +223,38 @@ fn a_script_that_is_converted_from_flock_cannot_be_entered_by_its_own_programs()
         .install("job", &blocks_in(&page("scripts"), "shell")[0].replace("dlock run", &format!("dlock run {options}")));
     hosts.install("report", "echo $1; [ $1 = inner ] || setsid -w job inner 2>/dev/null || echo kept out");
     hosts.run("web1", "job outer").is(0, "outer\nkept out\n", "");
+}
+
+#[test(quick(file, redis))]
+fn a_deploy_waits_for_the_jobs_and_resumes_them_only_after_a_success(store: &Store) {
+    let recipe =
+        blocks_in(&page("control"), "text").into_iter().find(|it| it.contains("deploy-app")).expect("it is there");
+    let is_paused = || store.run(&["run", "-n", "app/new", "--", "true"]).stderr.contains("is paused");
+    let script = "#!/bin/sh\ndlock run -q -n app/new -- echo not paused; echo deploying; read -r code; exit $code\n";
+    super::run(store, &format!("cat >deploy <<'END'\n{script}END\nchmod +x deploy")).is(0, "", "");
+    let path = format!("{}:{}", store.path("bin").display(), std::env::var("PATH").unwrap_or_default());
+    let deploy = |recipe: &str| {
+        Running::start(store.dlock_of("sh", &["-c", recipe]).env("PATH", &path).current_dir(store.dir.path()))
+    };
+    let job = store.hold("app/job");
+    deploy(&recipe.replace("10m", "100ms")).finish().says(75, &["still held: 'app/job'"]);
+    assert!(!is_paused());
+
+    let mut first = deploy(&recipe);
+    wait_for("the pause", is_paused);
+    let mut second = deploy(&recipe);
+    store.await_waiting("deploy-app", 1);
+    assert!(!first.has_output_within(std::time::Duration::ZERO));
+    job.finish().is(0, "", "");
+    for (running, code) in [(&mut first, "0"), (&mut second, "3")] {
+        assert_eq!(running.read_line().as_deref().map(str::trim_end), Some("deploying"));
+        running.write_line(code);
+    }
+    assert_eq!([first, second].map(|running| running.finish().status.code()), [Some(0), Some(3)]);
+    assert!(is_paused());
+    // The manual names a pattern for a pause that no deploy ends.
+    store.run(&["pause", "app/**", "--for", "1h"]).is(0, "", "");
+    let mut third = deploy(&recipe);
+    third.write_line("0");
+    assert!(third.finish().status.success() && is_paused());
 }
