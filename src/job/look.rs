@@ -21,6 +21,8 @@ pub(crate) struct Look {
     pub(crate) finding: Finding,
     /// Whether to start a run. The caller makes the writes of the look first.
     pub(crate) asks: bool,
+    /// The last moment at which that run has enough time to start.
+    pub(crate) ask_by: HostTime,
     /// When the loop had planned to look, if that run comes earlier because the last run has ended.
     planned: Option<HostTime>,
     /// Whether it starts no run only because the other hosts go first.
@@ -248,6 +250,7 @@ impl<'a> Situation<'a> {
         Look {
             finding,
             asks: false,
+            ask_by: self.last_moment_to_ask(),
             planned: None,
             gives_head_start: false,
             schedule,

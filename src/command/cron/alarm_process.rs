@@ -71,7 +71,7 @@ pub(super) fn start(
     is_retry: bool,
     options: SendOptions,
 ) -> io::Result<fork::Child> {
-    fork::start(c"lock-alarm", |send: &dyn Fn(Receipt)| {
+    fork::start(c"lock-alarm", |parent| {
         // Ctrl-C at a terminal must reach only the loop. This fails only for the leader of a group.
         let _ = setsid();
         let mut sending = Sending {
@@ -95,7 +95,7 @@ pub(super) fn start(
                 sending.send(Review::default())
             }
         };
-        send(Receipt { delivery, has_store_failed });
+        parent.send(&Receipt { delivery, has_store_failed });
         sending.command.finish();
     })
 }

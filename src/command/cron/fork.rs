@@ -26,8 +26,11 @@ pub(super) struct Child {
     channel: Option<OwnedFd>,
 }
 
-/// Forks a child with this `name`, which begins with `lock-`. Its `work` gets a function that sends a message.
-pub(super) fn start<T: Serialize>(name: &CStr, work: impl FnOnce(&dyn Fn(T))) -> io::Result<Child> {
+/// The loop, as a child sees it.
+pub(super) struct Parent(OwnedFd);
+
+/// Forks a child with this `name`, which begins with `lock-`.
+pub(super) fn start(name: &CStr, work: impl FnOnce(&Parent)) -> io::Result<Child> {
     let (channel, other_end) = channel::pair()?;
     let forked = signal::with_signals_blocked(|| {
         let forked = sys::fork()?;
@@ -47,11 +50,7 @@ pub(super) fn start<T: Serialize>(name: &CStr, work: impl FnOnce(&dyn Fn(T))) ->
     let _ = prctl::set_name(name);
     sys::replace_arguments(&name.to_bytes()["lock-".len()..]);
     catch_bugs(|| {
-        work(&|message| {
-            // An error means that the loop no longer listens.
-            let _ = poll(&mut [PollFd::new(other_end.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
-            let _ = channel::send(&other_end, &message, &[]);
-        });
+        work(&Parent(other_end));
         ExitStatus::OK
     });
     #[cfg(feature = "nfs")]
@@ -59,7 +58,34 @@ pub(super) fn start<T: Serialize>(name: &CStr, work: impl FnOnce(&dyn Fn(T))) ->
     sys::end_fork();
 }
 
+impl Parent {
+    pub(super) fn send(&self, message: &impl Serialize) {
+        // An error means that the loop no longer listens.
+        let _ = poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+        let _ = channel::send(&self.0, message, &[]);
+    }
+
+    /// Waits for a message. Returns `None` if the loop has gone.
+    pub(super) fn receive<T: DeserializeOwned>(&self) -> Option<T> {
+        channel::receive(&self.0).ok().flatten().map(|(message, _)| message)
+    }
+
+    pub(super) fn has_message(&self) -> bool {
+        channel::is_ready(&self.0)
+    }
+
+    /// Lets the kernel kill this process if the loop dies. If that fails, the process only ends later.
+    pub(super) fn share_fate() {
+        let _ = prctl::set_pdeathsig(Signal::SIGKILL);
+    }
+}
+
 impl Child {
+    /// Sends a message. If that fails, the child has died or is stuck, which the caller finds out anyway.
+    pub(super) fn send(&self, message: &impl Serialize) {
+        let _ = self.channel.as_ref().map(|channel| channel::send(channel, message, &[]));
+    }
+
     pub(super) fn channel(&self) -> Option<BorrowedFd<'_>> {
         self.channel.as_ref().map(OwnedFd::as_fd)
     }

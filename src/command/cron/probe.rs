@@ -1,38 +1,26 @@
-//! A child of the loop that looks at the records of several jobs. It is the only one that logs in to a store that may refuse that.
+//! A child of the loop that looks at the records of several jobs. It is the first one to log in to a store that may refuse that.
 //!
-//! The child is a fork, so it has the jobs and their agendas. It ends after one look, and with it all connections.
+//! The child is a fork, so it has the jobs and their agendas. A job that is due gets its answer only when the loop is ready to
+//! start it, from a second read. The probe ends after its last answer, and with it all connections.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::time::Duration;
+use std::{io, thread};
 
-use nix::sys::prctl;
-use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text::{self, Text};
+use super::fork::Parent;
 use super::jobs::{Job, Jobs};
 use super::outage::{Trouble, about_record};
 use super::records::{KEYS_AT_ONCE, open_again, read};
 use super::{competitors, fork, look_log};
-use crate::clock::{BootInstant, jitter};
+use crate::clock::jitter;
 use crate::command::retry;
-use crate::config::settings::Settings;
-use crate::exit::{Code, ExitError};
+use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{Agenda, Clocks, Finding, JobState, Look, Poll, Polled, Poller, Repairs};
-use crate::model::{JobNote, Key, MarkName, Record, Schedule};
+use crate::model::{HostTime, JobNote, Key, MarkName, Record, Schedule};
 use crate::store::{ErrorKind, Store, StoreError};
-
-/// For how much longer than `--store-timeout` a probe may be silent. Only a file system that hangs has no limit of its own.
-const MAX_SILENCE: Duration = Duration::from_secs(60);
-
-/// A probe, as the loop sees it.
-pub(super) struct Probe {
-    pub(super) child: fork::Child,
-    pub(super) began: BootInstant,
-    last_news: BootInstant,
-}
 
 /// A job for a probe.
 pub(super) struct Question<'a> {
@@ -64,7 +52,7 @@ struct Inspection<'a> {
     repairs: Repairs,
     /// A host that runs another command under the name of the job.
     namesake: Option<String>,
-    report: Box<Report>,
+    report: Report,
 }
 
 /// The result of a poll, with the text of its message.
@@ -74,87 +62,178 @@ pub(super) struct Report {
     pub(super) text: Option<Text>,
 }
 
+/// The answer for a job.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Found {
+    pub(super) key: Key,
+    pub(super) finding: Option<Finding>,
+    /// If the job gets a run, this is the last moment for that.
+    pub(super) ask_by: Option<HostTime>,
+    pub(super) report: Report,
+}
+
 /// A message of a probe.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Answer {
     /// The store has accepted the login, and answers.
     Connected,
-    Found {
-        key: Key,
-        finding: Option<Finding>,
-        asks: bool,
-        report: Box<Report>,
-    },
+    /// The job would get a run, by this moment at the latest. Its answer follows after [`Request::ReadAgain`].
+    Due(Key, HostTime),
+    Found(Box<Found>),
     /// The record of this job cannot be read or written.
     Failed(Key, Trouble),
-    /// The probe ends with this trouble, which holds for all jobs that have no answer yet.
-    Aborted(Trouble),
+    /// The probe has read all records once, or has given up. A trouble holds for all jobs that have had no message.
+    Finished(Option<Trouble>),
 }
 
-impl Probe {
-    /// Forks a probe.
-    pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::Result<Self> {
-        let child = fork::start(c"lock-probe", |send| {
-            // This only changes when the process ends without its loop.
-            let _ = prctl::set_pdeathsig(Signal::SIGKILL);
-            if let Err(error) = look(jobs, questions, health, send) {
-                send(Answer::Aborted(Trouble::of(&error).of_probe()));
+/// A message of the loop.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    ReadAgain(Vec<Key>),
+    End,
+}
+
+/// The work of a probe.
+#[derive(Clone, Copy)]
+struct Reading<'a> {
+    jobs: &'a Jobs,
+    store: &'a dyn Store,
+    parent: &'a Parent,
+}
+
+/// Forks a probe.
+pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::Result<fork::Child> {
+    fork::start(c"lock-probe", |parent| {
+        Parent::share_fate();
+        let finish = |result: Result<(), ExitError>| {
+            parent.send(&Answer::Finished(result.err().map(|error| Trouble::of(&error).of_probe())));
+        };
+        let level = log::max_level();
+        if !health.is_first {
+            log::set_max_level(log::LevelFilter::Error);
+        }
+        let store = match open_again(&jobs.settings) {
+            Ok(store) => store,
+            Err(error) => return finish(Err(error)),
+        };
+        let reading = Reading { jobs, store: &*store, parent };
+        // A write that gets no answer must not delay the jobs that are due.
+        thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, || reading.serve(questions)) {
+            Ok(_) => finish(reading.look(questions, health, level)),
+            Err(error) => finish(Err(ExitError::os("cannot start a thread", &error))),
+        });
+        store.close();
+    })
+}
+
+impl<'a> Reading<'a> {
+    /// Reads all records, and logs at this `level` once the store answers. Jobs that need no write come first.
+    fn look(self, questions: &'a [Question], health: Health, level: log::LevelFilter) -> Result<(), ExitError> {
+        let Self { jobs, store, parent } = self;
+        // If it is the login that the store refuses, this is the only attempt at it.
+        if health.was_refused
+            && let Err(error) = store.ask_clock()
+            && error.kind() == ErrorKind::Refused
+        {
+            return Err(error.into());
+        }
+        let mut postponed = Vec::new();
+        for part in questions.chunks(KEYS_AT_ONCE) {
+            let part: Vec<&Question> = part.iter().collect();
+            let read = || read(store, &keys_of(&part));
+            let (records, clocks) = if health.is_outage { read()? } else { retry(&jobs.settings, store, read)? };
+            log::set_max_level(level);
+            parent.send(&Answer::Connected);
+            for inspection in self.inspect(&part, records, clocks) {
+                match inspection.ask_by() {
+                    _ if !inspection.is_urgent() => postponed.push(inspection),
+                    Some(moment) => parent.send(&Answer::Due(inspection.question.job.key.clone(), moment)),
+                    None => parent.send(&inspection.conclude()),
+                }
             }
-        })?;
-        let now = BootInstant::now();
-        Ok(Self { child, began: now, last_news: now })
+        }
+        self.write_all(postponed);
+        Ok(())
     }
 
-    /// Returns the next answer that has arrived. A probe that has been silent for too long is killed.
-    pub(super) fn answer(&mut self, settings: &Settings) -> Option<Answer> {
-        if let Some(answer) = self.child.receive() {
-            self.last_news = BootInstant::now();
-            return Some(answer);
+    /// Answers for the jobs that the loop is ready to start, until it ends the probe. Another host may have started them meanwhile.
+    fn serve(self, questions: &'a [Question]) {
+        let mut keys = BTreeSet::new();
+        while let Some(Request::ReadAgain(more)) = self.parent.receive() {
+            keys.extend(more);
+            if !self.parent.has_message() {
+                let wanted: Vec<&Question> = questions.iter().filter(|it| keys.remove(&it.job.key)).collect();
+                wanted.chunks(KEYS_AT_ONCE).for_each(|part| self.read_again(part));
+            }
         }
-        let limit = self.last_news.after(settings.store_timeout.value + MAX_SILENCE);
-        if self.child.channel().is_none() || !limit.left().is_zero() {
-            return None;
-        }
-        self.child.kill();
-        Some(Answer::Aborted(Trouble::new(Code::Unreachable, format!("{} does not answer", settings.store.value))))
     }
-}
 
-/// Answers the questions. Jobs that need no write come first, so that they start in time.
-fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answer)) -> Result<(), ExitError> {
-    let settings = &jobs.settings;
-    let level = log::max_level();
-    if !health.is_first {
-        log::set_max_level(log::LevelFilter::Error);
+    fn read_again(self, questions: &[&'a Question]) {
+        let keys = keys_of(questions);
+        match retry(&self.jobs.settings, self.store, || read(self.store, &keys)) {
+            Ok((records, clocks)) => {
+                let (urgent, postponed): (Vec<_>, _) =
+                    self.inspect(questions, records, clocks).into_iter().partition(Inspection::is_urgent);
+                for inspection in urgent {
+                    self.parent.send(&inspection.conclude());
+                }
+                self.write_all(postponed);
+            }
+            Err(error) => {
+                let trouble = Trouble::of(&error.into());
+                for key in keys {
+                    self.parent.send(&Answer::Failed(key, trouble.clone()));
+                }
+            }
+        }
     }
-    let store = &*open_again(settings)?;
-    // If it is the login that the store refuses, this is the only attempt at it.
-    if health.was_refused
-        && let Err(error) = store.ask_clock()
-        && error.kind() == ErrorKind::Refused
-    {
-        return Err(error.into());
-    }
-    let mut postponed = Vec::new();
-    for part in questions.chunks(KEYS_AT_ONCE) {
-        let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
-        let read = || read(store, &keys);
-        let (records, clocks) = if health.is_outage { read()? } else { retry(settings, store, read)? };
-        log::set_max_level(level);
-        send(Answer::Connected);
-        let paused = paused_keys(store, part, &records, clocks);
-        for (question, record) in part.iter().zip(records) {
+
+    /// Returns what the records mean for their jobs. Answers for the jobs whose records cannot be read.
+    fn inspect(
+        self,
+        questions: &[&'a Question],
+        records: Vec<Result<Record, StoreError>>,
+        clocks: Clocks,
+    ) -> Vec<Inspection<'a>> {
+        let paused = paused_keys(self.store, questions, &records, clocks);
+        let mut all = Vec::new();
+        for (question, record) in questions.iter().zip(records) {
             let key = &question.job.key;
-            match record.map(|record| Inspection::of(question, record, clocks, &paused, store, jobs)) {
-                Ok(inspection) if inspection.is_urgent() => send(inspection.conclude()),
-                Ok(inspection) => postponed.push(inspection),
-                Err(error) => send(Answer::Failed(key.clone(), Trouble::of_record(key, error))),
+            match record {
+                Ok(record) => all.push(Inspection::of(question, record, clocks, &paused, self.store, self.jobs)),
+                Err(error) => self.parent.send(&Answer::Failed(key.clone(), Trouble::of_record(key, error))),
+            }
+        }
+        all
+    }
+
+    /// Makes the writes of these jobs, and answers for them.
+    fn write_all(self, mut postponed: Vec<Inspection>) {
+        let Self { store, parent, .. } = self;
+        // With a random order, no job is always behind one whose write fails.
+        postponed.sort_by_cached_key(|it| (it.ask_by().is_none(), jitter(REQUEST_TIMEOUT)));
+        // After a write has got no answer, all further writes to that server would take as long to fail.
+        let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
+        let mut refusing = BTreeSet::new();
+        for inspection in postponed {
+            let key = &inspection.question.job.key;
+            let server = store.connections().shard_of(key);
+            match failures.get(&server).cloned().map_or_else(|| inspection.write(store), Err) {
+                Ok(()) => parent.send(&inspection.conclude()),
+                Err(error) => {
+                    // One refusal may be about its key. A second one is rather about the server, and costs a connection.
+                    if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
+                        failures.insert(server, error.clone());
+                    }
+                    parent.send(&Answer::Failed(key.clone(), Trouble::of(&about_record(key, error))));
+                }
             }
         }
     }
-    write_all(store, postponed, send);
-    store.close();
-    Ok(())
+}
+
+fn keys_of(questions: &[&Question]) -> Vec<Key> {
+    questions.iter().map(|question| question.job.key.clone()).collect()
 }
 
 /// Returns the paused keys among those of `--also`, for the jobs that are due and have an alarm.
@@ -162,7 +241,7 @@ fn look(jobs: &Jobs, questions: &[Question], health: Health, send: &dyn Fn(Answe
 /// A key that cannot be read counts as not paused. A needless alarm does less harm than none.
 fn paused_keys(
     store: &dyn Store,
-    questions: &[Question],
+    questions: &[&Question],
     records: &[Result<Record, StoreError>],
     clocks: Clocks,
 ) -> BTreeSet<Key> {
@@ -202,7 +281,12 @@ impl<'a> Inspection<'a> {
         let (poll, repairs) = poller.poll(polled, &mut record);
         let text =
             poll.message.map(|message| alarm_text::of_message(job, JobState::of(&record, clocks.store), message));
-        Self { question, look, stored, repairs, namesake, report: Box::new(Report { poll, text }) }
+        Self { question, look, stored, repairs, namesake, report: Report { poll, text } }
+    }
+
+    /// Returns the last moment for the run of the job, or `None` if it gets no run.
+    fn ask_by(&self) -> Option<HostTime> {
+        self.look.as_ref().filter(|look| look.asks).map(|look| look.ask_by)
     }
 
     /// Returns whether the answer needs no write, and is that of a poll or starts a run.
@@ -230,36 +314,13 @@ impl<'a> Inspection<'a> {
 
     /// Logs what was found besides the work, and returns the answer.
     fn conclude(self) -> Answer {
+        let ask_by = self.ask_by();
         let Self { question: Question { job, .. }, look, stored, repairs, namesake, report } = self;
         namesake.inspect(|host| look_log::log_namesake(job, host));
         if let Some(replaced) = stored.filter(|_| repairs.schedule.is_some()) {
             look_log::log_change(job, &replaced, look.as_ref());
         }
         look.as_ref().inspect(|look| look_log::log(job, look));
-        let asks = look.as_ref().is_some_and(|look| look.asks);
-        Answer::Found { key: job.key.clone(), finding: look.map(|look| look.finding), asks, report }
-    }
-}
-
-/// Makes the writes of these jobs, and answers for them.
-fn write_all(store: &dyn Store, mut postponed: Vec<Inspection>, send: &dyn Fn(Answer)) {
-    // With a random order, no job is always behind one whose write fails.
-    postponed.sort_by_cached_key(|it| (it.look.as_ref().is_none_or(|look| !look.asks), jitter(REQUEST_TIMEOUT)));
-    // After a write has got no answer, all further writes to that server would take as long to fail.
-    let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
-    let mut refusing = BTreeSet::new();
-    for inspection in postponed {
-        let key = &inspection.question.job.key;
-        let server = store.connections().shard_of(key);
-        match failures.get(&server).cloned().map_or_else(|| inspection.write(store), Err) {
-            Ok(()) => send(inspection.conclude()),
-            Err(error) => {
-                // One refusal may be about its key. A second one is rather about the server, and costs a connection.
-                if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
-                    failures.insert(server, error.clone());
-                }
-                send(Answer::Failed(key.clone(), Trouble::of(&about_record(key, error))));
-            }
-        }
+        Answer::Found(Box::new(Found { key: job.key.clone(), finding: look.map(|look| look.finding), ask_by, report }))
     }
 }

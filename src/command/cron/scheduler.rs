@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
-use std::{io, mem};
+use std::{io, iter, mem};
 
 use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGUSR1, SIGUSR2};
@@ -18,13 +18,15 @@ use super::job_process::{AttemptResult, News};
 use super::jobs::{self, Job, Jobs};
 use super::login::Login;
 use super::outage::{Outages, Trouble};
-use super::probe::{Answer, Health, Probe};
+use super::pace::Pace;
+use super::probe::{Found, Health};
+use super::probes::{Outcome, Probes};
 use super::reload::{Reloaded, Watch};
 use super::runs::Runs;
 use super::state::{self, Awaited, State, States};
 use super::tell::tell;
 use crate::cli::args;
-use crate::clock::{BootInstant, jitter};
+use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::command::view::messages;
 use crate::config;
@@ -41,9 +43,6 @@ use crate::sys::{self, WaitStatus};
 /// The longest sleep. The wall clock may be set, and the machine may be suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
-/// The longest random delay of a start. It spreads the jobs over the hosts.
-const MAX_DELAY: Duration = Duration::from_millis(900);
-
 /// The options of the loop.
 #[derive(Clone, Copy)]
 pub(super) struct Options {
@@ -58,10 +57,11 @@ struct Scheduler<'a> {
     watch: Watch,
     jobs: Jobs,
     states: States,
-    probe: Option<Probe>,
+    probes: Probes,
     /// Whether the store has answered any probe, and whether it has answered the last one.
     was_connected: bool,
     is_connected: bool,
+    pace: Pace,
     runs: Runs,
     outages: Outages,
     alarms: Alarms,
@@ -99,9 +99,10 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         file,
         states: jobs.all.iter().enumerate().map(state).collect(),
         jobs,
-        probe: None,
+        probes: Probes::default(),
         was_connected: false,
         is_connected: false,
+        pace: Pace::default(),
         runs: Runs::default(),
         outages: Outages::default(),
         login: Login::default(),
@@ -109,8 +110,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
     };
     scheduler.tell_loaded();
     while let Some(until) = scheduler.step(&mut signals) {
-        let probe = scheduler.probe.as_ref().and_then(|probe| probe.child.channel());
-        let channels = scheduler.runs.channels().chain(probe).chain([signals.as_fd()]);
+        let channels = scheduler.runs.channels().chain(scheduler.probes.channels()).chain([signals.as_fd()]);
         events.wait(&channels.map(|channel| (channel, PollFlags::POLLIN)).collect::<Vec<_>>(), Some(until));
     }
     scheduler.alarms.log_unsent();
@@ -149,15 +149,15 @@ impl Scheduler<'_> {
     /// Starts a probe for the jobs that need a look or a poll. Returns when the next look is due.
     fn start_probe(&mut self) -> Option<BootInstant> {
         let now = host_time();
-        if self.probe.is_some() || !self.login.all.is_over(now) {
+        if self.probes.is_reading() || !self.login.all.is_over(now) {
             return None;
         }
-        let asking: BTreeSet<&Key> = self.runs.keys(false).collect();
+        let asking: BTreeSet<&Key> = self.runs.keys(false).chain(self.probes.keys()).collect();
         state::plan_early_looks(&mut self.states, &self.jobs, &asking, now);
         let mut questions = Vec::new();
         let mut sleep = MAX_SLEEP;
         for (key, state) in &mut self.states {
-            if state.start_at.is_some() || asking.contains(key) {
+            if state.asks || asking.contains(key) {
                 continue;
             }
             match state.question(&self.jobs.all[state.index], self.login.idle.is_over(now), now) {
@@ -172,32 +172,32 @@ impl Scheduler<'_> {
                 was_refused: self.login.was_refused(),
             };
             self.is_connected = false;
-            match Probe::start(&self.jobs, &questions, health) {
-                Ok(probe) => self.probe = Some(probe),
-                Err(error) => self.fail_probe(&Trouble::of(&ExitError::os("cannot start a process", &error))),
+            if let Err(error) = self.probes.start(&self.jobs, &questions, health) {
+                let keys: Vec<Key> = questions.iter().map(|question| question.job.key.clone()).collect();
+                self.fail_probe(&keys, &Trouble::of(&ExitError::os("cannot start a process", &error)));
             }
         }
         Some(BootInstant::now().after(sleep))
     }
 
-    /// Starts the runs whose random delay is over. Returns when the next one is due.
+    /// Goes on with the due jobs that get a place. Returns when the next one may get its place.
     fn start_runs(&mut self) -> Option<BootInstant> {
-        let mut failures = Vec::new();
-        for state in self.states.values_mut() {
-            let job = &self.jobs.all[state.index];
-            if state.start_at.take_if(|at| at.left().is_zero()).is_some()
-                && let Err(error) = self.runs.start(&self.jobs, job, state.look, self.options.has_prefix, self.global)
-            {
-                failures.push((
-                    job.key.clone(),
-                    ExitError::os(&format!("cannot start a process for '{}'", job.key), &error),
-                ));
-            }
+        let admitted: Vec<Key> = iter::from_fn(|| self.pace.admit(BootInstant::now())).collect();
+        self.probes.read_again(&admitted);
+        for key in &admitted {
+            self.start_run(key);
         }
-        for (key, error) in failures {
-            self.fail(&key, &Trouble::of(&error));
+        self.pace.next_change()
+    }
+
+    /// Starts the run of a job, if its last look has asked for that.
+    fn start_run(&mut self, key: &Key) {
+        let Some(state) = self.states.get_mut(key).filter(|state| state.asks) else { return };
+        state.asks = false;
+        let job = &self.jobs.all[state.index];
+        if let Err(error) = self.runs.start(&self.jobs, job, state.look, self.options.has_prefix, self.global) {
+            self.fail(key, &Trouble::of(&ExitError::os(&format!("cannot start a process for '{key}'"), &error)));
         }
-        self.states.values().filter_map(|state| state.start_at).min()
     }
 
     /// Handles the messages of the children.
@@ -207,6 +207,7 @@ impl Scheduler<'_> {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
                 News::Ended { finding, attempt, trouble } => {
+                    self.pace.leave(&key);
                     finding.inspect(|finding| self.learn(&key, *finding));
                     trouble.inspect(|trouble| self.fail(&key, trouble));
                     if let Some(attempt) = attempt {
@@ -214,35 +215,40 @@ impl Scheduler<'_> {
                     }
                 }
                 News::Starting => {
+                    self.pace.leave(&key);
                     self.states.entry(key).and_modify(|state| state.worked_at = Some(BootInstant::now()));
                 }
             }
         }
-        while let Some(probe) = &mut self.probe
-            && let Some(answer) = probe.answer(&self.jobs.settings)
-        {
-            let began = probe.began;
-            match answer {
-                Answer::Connected => {
+        while let Some(outcome) = self.probes.next_outcome(&self.jobs.settings) {
+            match outcome {
+                Outcome::Connected => {
                     (self.was_connected, self.is_connected) = (true, true);
                     self.login = Login::default();
                 }
-                Answer::Found { key, finding, asks, report } => {
-                    // A reload may have changed the job.
-                    let Some(state) = self.states.get_mut(&key).filter(|state| state.awaited.is_some()) else {
-                        continue;
-                    };
-                    state.awaited = None;
-                    state.trouble = None;
-                    state.worked_at = if asks { state.worked_at } else { Some(BootInstant::now()) };
-                    state.look = finding;
-                    state.start_at = asks.then(|| began.after(jitter(MAX_DELAY)));
-                    finding.inspect(|finding| self.learn(&key, *finding));
-                    self.alarms.learn(&key, *report, &mut self.states);
-                }
-                Answer::Failed(key, trouble) => self.fail_look(&key, &trouble),
-                Answer::Aborted(trouble) => self.fail_probe(&trouble),
+                Outcome::Due { key, began, ask_by } => self.pace.add(key, began, ask_by),
+                Outcome::Found { found, began, is_second_read } => self.take(*found, began, is_second_read),
+                Outcome::Failed(key, trouble) => self.fail_look(&key, &trouble),
+                Outcome::Aborted(keys, trouble) => self.fail_probe(&keys, &trouble),
             }
+        }
+    }
+
+    /// Takes the answer for a job from the probe that `began` then. After a second read, the job has its place already.
+    fn take(&mut self, Found { key, finding, ask_by, report }: Found, began: BootInstant, is_second_read: bool) {
+        // A reload may have changed the job.
+        let Some(state) = self.states.get_mut(&key).filter(|state| state.awaited.is_some()) else { return };
+        state.awaited = None;
+        state.trouble = None;
+        state.asks = ask_by.is_some();
+        state.worked_at = if state.asks { state.worked_at } else { Some(BootInstant::now()) };
+        state.look = finding;
+        finding.inspect(|finding| self.learn(&key, *finding));
+        self.alarms.learn(&key, report, &mut self.states);
+        match ask_by {
+            Some(_) if is_second_read => self.start_run(&key),
+            Some(ask_by) => self.pace.add(key, began, ask_by),
+            None => self.pace.leave(&key),
         }
     }
 
@@ -256,7 +262,7 @@ impl Scheduler<'_> {
     fn raise_alarms(&mut self) {
         self.alarms.check_outages(&self.jobs, &mut self.outages, &self.states);
         self.alarms.check_recoveries(&self.jobs, &self.outages, &self.states);
-        if self.probe.is_none() {
+        if self.probes.is_empty() {
             self.alarms.end_search(&self.jobs);
         }
         self.alarms.send(&self.jobs, self.options.has_prefix, !self.login.all.has_begun());
@@ -301,23 +307,23 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Notes that the probe has failed for all jobs that it has not answered for.
-    fn fail_probe(&mut self, trouble: &Trouble) {
-        let open = || self.states.iter().filter(|(_, state)| state.awaited.is_some());
+    /// Notes that a probe has failed for these jobs. A reload may have changed some of them.
+    fn fail_probe(&mut self, keys: &[Key], trouble: &Trouble) {
+        let awaited = |key: &Key| self.states.get(key)?.awaited;
         if trouble.kind.is(Code::Refused) {
-            let is_idle = open().all(|(_, state)| state.awaited == Some(Awaited::IdlePoll));
+            let is_idle = keys.iter().all(|key| awaited(key) != Some(Awaited::Look));
             self.login.refuse(is_idle, &self.jobs.settings, host_time());
         }
-        for key in open().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
-            self.fail_look(&key, trouble);
+        for key in keys.iter().filter(|key| awaited(key).is_some()).collect::<Vec<_>>() {
+            self.fail_look(key, trouble);
         }
     }
 
     /// Logs the end of an outage once no look and no run can show that it goes on.
     fn end_outages(&mut self) {
-        let is_trying = self.probe.is_some()
+        let is_trying = !self.probes.is_empty()
             || self.runs.keys(false).next().is_some()
-            || self.states.values().any(|state| state.start_at.is_some());
+            || self.states.values().any(|state| state.asks);
         if self.is_connected && !is_trying {
             self.outages
                 .end_unless(|kind| self.states.values().any(|state| state.trouble.as_ref() == Some(kind)), host_time());
@@ -333,12 +339,11 @@ impl Scheduler<'_> {
             };
             // Its last messages may have arrived only just now.
             self.listen();
-            if self.probe.take_if(|probe| probe.child.pid == pid).is_some() && self.ending.is_none() {
-                self.fail_probe(&Trouble::new(
-                    Code::Unreachable,
-                    format!("the look at the store has ended with {how}"),
-                ));
-            }
+            let unanswered = self.probes.remove(pid);
+            self.fail_probe(
+                &unanswered,
+                &Trouble::new(Code::Unreachable, format!("the look at the store has ended with {how}")),
+            );
             let Some((key, had_started)) = self.runs.remove(pid) else { continue };
             if had_started || self.ending.is_none() {
                 log_error!(JobFailed, "'{key}' has failed: its process has ended with {how}");
@@ -393,7 +398,7 @@ impl Scheduler<'_> {
         if let Some(ending) = &mut self.ending {
             return ending.repeat(signal);
         }
-        self.probe.iter_mut().for_each(|probe| probe.child.kill());
+        self.probes.kill();
         self.ending = Some(Ending::begin(signal, self.options.stop_after, &mut self.runs));
     }
 }

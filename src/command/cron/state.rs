@@ -25,8 +25,8 @@ pub(super) struct State {
     pub(super) is_hurried: bool,
     /// Whether its attempt has ended, and it has yet to ask again.
     pub(super) has_just_ended: bool,
-    /// When to start a run, if the probe has found it due.
-    pub(super) start_at: Option<BootInstant>,
+    /// Whether its last look has asked for a run, which waits for its place.
+    pub(super) asks: bool,
     /// What its last look has found.
     pub(super) look: Option<Finding>,
     /// The kind of error of its last look or run.
@@ -52,7 +52,7 @@ impl State {
             awaited: None,
             is_hurried: false,
             has_just_ended: false,
-            start_at: None,
+            asks: false,
             look: None,
             trouble: None,
             worked_at: None,
@@ -133,11 +133,11 @@ pub(super) fn carry_over(mut states: States, old: &Jobs, new: &Jobs, now: HostTi
     kept
 }
 
-/// Plans a look for the jobs that are hurried, and for those whose attempts have ended. No probe must be running.
+/// Plans a look for the jobs that are hurried, and for those whose attempts have ended. No probe must be reading.
 ///
-/// `asking` has the jobs whose runs have not started their commands yet. Such a run may still have found the old obstacle.
+/// `asking` has the due jobs that have not started their commands yet. Such a run may still have found the old obstacle.
 pub(super) fn plan_early_looks(states: &mut States, jobs: &Jobs, asking: &BTreeSet<&Key>, now: HostTime) {
-    let has_run = |key: &Key, state: &State| state.start_at.is_some() || asking.contains(key);
+    let has_run = |key: &Key, state: &State| state.asks || asking.contains(key);
     let mut on_their_way = Vec::new();
     for (key, state) in states.iter_mut() {
         if !has_run(key, state) && mem::take(&mut state.is_hurried) {
