@@ -89,6 +89,8 @@ pub(crate) enum Subcommand {
     Status(Status),
     /// Show the state of all jobs, with problems first
     Jobs(Jobs),
+    /// Show the hosts that run each crontab
+    Hosts(Hosts),
     /// Show who held locks and how each run ended
     History(History),
     /// List the scheduled jobs that have not succeeded in time
@@ -246,6 +248,20 @@ pub(crate) struct Jobs {
     /// Print a web page that needs no further file
     #[arg(long, conflicts_with = "json")]
     pub(crate) html: bool,
+}
+
+/// `dlock hosts`.
+#[derive(Debug, Args)]
+pub(crate) struct Hosts {
+    /// The names in DLOCK_HOSTS; '*' stands for any text [default: all]
+    #[arg(value_name = "GROUP")]
+    pub(crate) groups: Vec<OsString>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Remove a group that has no host any more
+    #[arg(long, requires = "groups", conflicts_with = "json")]
+    pub(crate) forget: bool,
 }
 
 /// `dlock overdue`.

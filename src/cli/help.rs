@@ -55,6 +55,7 @@ DLOCK_ALARM runs if a job has failed for good, or has no success after an hour.
 It gets a text on stdin. A job's '--grace DUR' changes the hour.
 With '--alarm-after DUR', a job may fail for that long without an alarm.
 DLOCK_RECOVERY runs when the job has succeeded again, or was dismissed.
+With 'DLOCK_HOSTS=shop 3', the alarm also runs if fewer than 3 hosts are left.
 A job also takes these options of 'dlock run':
   --attempts --start-within --retry-after --time-zone --max-run --kill-after
   --also --replace --ignore-pause --ttl --min-hold --note --on-lost --report

@@ -109,6 +109,7 @@ stable_ids! {
     Dismissed "dismissed"
     StartsAgain "starts-again"
     OtherCommand "other-command"
+    NotReported "not-reported"
 }
 
 impl ToValue for MessageCode {

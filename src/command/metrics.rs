@@ -6,13 +6,13 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::view::job_state;
 use super::view::key_filter::KeyFilter;
 use super::view::scan::Reader;
+use super::view::{host_groups, job_state};
 use crate::cli::args;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
-use crate::job::JobState;
+use crate::job::{HostGroup, JobState};
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
 use crate::output;
 use crate::store::{OpenMode, Reach};
@@ -198,15 +198,22 @@ pub(super) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<Ex
     let grace = job_state::grace(metrics.grace.as_deref())?;
     let filter = KeyFilter::Every { prefix: metrics.prefix.clone().unwrap_or_default(), free: true };
     let store = super::open(settings, OpenMode::Look)?;
+    let mut groups = Vec::new();
     let to_row = |record: Record| {
+        if record.key.is_of_hosts() {
+            groups.extend(host_groups::selected(&record, &filter, store.now()));
+            return None;
+        }
         (record.key != Key::pauses()).then(|| Row::of(JobState::of(&record, store.now()).with_grace(grace)))
     };
-    let rows = filter.fold(Reader::new(settings, &*store).of_all_parts(), Reach::All, to_row)?.records;
+    let reader = Reader::new(settings, &*store).of_all_parts().with_host_groups();
+    let rows = filter.fold(reader, Reach::All, to_row)?.records;
     let has_jobs = rows.iter().any(|row| row.values.len() > FAMILIES.len());
     for (index, family) in families(has_jobs).enumerate() {
         let samples = rows.iter().filter_map(|row| Some(family.sample(&row.key, row.values.get(index)?.as_ref()?)));
         super::print_parts([family.header()].into_iter().chain(samples))?;
     }
+    super::print(&hosts(groups))?;
     let header = format!(
         "# TYPE {REFUSALS} gauge\n# UNIT {REFUSALS} seconds\n# HELP {REFUSALS} When a run of this host last did not get \
          the key, in Unix time.\n"
@@ -253,6 +260,21 @@ impl Family {
         };
         format!("{}{suffix}{{key=\"{key}\"}} {value}\n", self.name)
     }
+}
+
+/// Returns the metrics of the groups of hosts, or nothing if there is none.
+fn hosts(mut groups: Vec<HostGroup>) -> String {
+    groups.sort_by(|one, other| one.name.cmp(&other.name));
+    let family = |name: &str, help: &str, value: fn(&HostGroup) -> usize| {
+        let sample =
+            |group: &HostGroup| format!("{name}{{group=\"{}\"}} {}\n", escape(group.name.as_str()), value(group));
+        format!("# TYPE {name} gauge\n# HELP {name} {help}\n") + &groups.iter().map(sample).collect::<String>()
+    };
+    if groups.is_empty() {
+        return String::new();
+    }
+    family("dlock_hosts", "The number of live hosts in the group of DLOCK_HOSTS.", |group| group.hosts().len())
+        + &family("dlock_hosts_minimum", "How many hosts the group must have.", |group| group.minimum)
 }
 
 /// Returns when a key was last refused to each host, with the program and the reason.

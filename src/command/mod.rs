@@ -11,6 +11,7 @@ mod forget;
 mod generate;
 mod guard;
 mod history;
+mod hosts;
 mod jobs;
 mod lease;
 mod metrics;
@@ -113,6 +114,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
             verb,
             Subcommand::Overdue(_)
                 | Subcommand::Jobs(_)
+                | Subcommand::Hosts(_)
                 | Subcommand::History(_)
                 | Subcommand::Metrics(_)
                 | Subcommand::Pause(_)
@@ -145,6 +147,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Resume(resume) => resume::resume(resume, &settings()?),
         Subcommand::Wait(wait) => wait::wait(&wait, &settings()?),
         Subcommand::Jobs(jobs) => jobs::jobs(&jobs, &settings()?),
+        Subcommand::Hosts(hosts) => hosts::hosts(&hosts, &settings()?),
         Subcommand::Overdue(overdue) => overdue::overdue(&overdue, &settings()?),
         Subcommand::Dismiss(dismiss) => dismiss::dismiss(&dismiss, &settings()?),
         Subcommand::Forget(forget) => forget::forget(&forget, &settings()?),

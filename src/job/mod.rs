@@ -1,12 +1,13 @@
 //! The rules of a job, which has to succeed once for each time of a schedule, or once within a period.
 //!
-//! Nothing here reads a clock, uses a store or prints. There are five questions:
+//! Nothing here reads a clock, uses a store or prints. There are six questions:
 //!
 //! - [`Check::decide`] tells a run whether it starts the command, and what it has to write and to print.
 //! - [`Agenda`] tells the loop of `dlock cron` when to start such a run.
 //! - [`Poller`] tells that loop when to read a record, and when to send an alarm or a recovery.
 //! - [`JobState`] tells how a job stands: when it is due, how its last attempt has ended, and whether it is overdue.
 //! - [`Month`] tells how its runs have ended in each of the last hours and days.
+//! - [`HostGroup`] tells which hosts run a crontab, and [`Shortage`] when too few of them are an alarm.
 
 mod agenda;
 mod alarm;
@@ -19,6 +20,7 @@ mod dismissal;
 mod expression;
 mod finding;
 mod head_start;
+mod hosts;
 mod look;
 mod loss;
 mod missed;
@@ -34,6 +36,7 @@ mod registration;
 mod replacement;
 mod scheduled;
 mod sent;
+mod shortage;
 #[cfg(test)]
 mod simulation;
 mod standing;
@@ -49,6 +52,7 @@ pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, R
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::Expression;
 pub(crate) use self::finding::Finding;
+pub(crate) use self::hosts::{HostEntry, HostGroup, HostState};
 pub(crate) use self::look::Look;
 pub(crate) use self::missed::Missed;
 pub(crate) use self::month::Month;
@@ -57,6 +61,7 @@ pub(crate) use self::poll::{Poll, Polled, Poller, Repairs};
 pub(crate) use self::replacement::spares_since_at_further_key;
 pub(crate) use self::scheduled::MAX_PASSED_OVER;
 pub(crate) use self::sent::{Message, Sent, Sequel};
+pub(crate) use self::shortage::{Headcount, HostsMessage, HostsMessageKind, SHORTAGE_GRACE, Shortage};
 pub(crate) use self::standing::Standing;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Success};
 pub(crate) use self::zone::Zone;

@@ -116,6 +116,11 @@ impl Sent {
         self.promised > self.closed
     }
 
+    /// Returns the change for an alarm that is about no scheduled time.
+    pub(super) fn of_alarm_at(now: Timestamp, is_reminder: bool) -> Self {
+        Self { at: now, reminded: if is_reminder { now } else { Timestamp::default() }, ..Self::default() }
+    }
+
     /// Returns the change by which the last alarm needs no recovery any more.
     pub(super) fn closing(self, now: Timestamp) -> Self {
         Self { closed: now.max(self.at), ..Self::default() }

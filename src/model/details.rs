@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::unknown::Unknown;
-use super::{CommandExit, Key, Occurrence, OwnerInfo, Terms};
+use super::{CommandExit, HostReport, Key, Occurrence, OwnerInfo, Terms};
 
 /// How the terms begin in JSON. Quotes in strings are escaped, so no text of a user looks like this.
 pub(super) const TERMS_START: &str = r#""terms":{"#;
@@ -39,6 +39,8 @@ pub(crate) struct Details {
     pub(crate) is_exemption: bool,
     /// A checksum of the programs of a crontab's job, with their paths. Version 0.6.0 has none.
     pub(crate) paths: Option<u16>,
+    /// The report of a loop, in its request for the key of its group.
+    pub(crate) host_report: Option<HostReport>,
 }
 
 /// A keeper and the process that it guards, each as the text of its `ProcessIdentity`.
@@ -97,6 +99,7 @@ impl OwnerInfo {
             is_unfinished_pause: fields.contains_key("unfinished"),
             is_exemption: fields.contains_key("exemption"),
             paths: read(fields, "paths"),
+            host_report: read(fields, "host_report"),
         }
     }
 
@@ -116,6 +119,7 @@ impl OwnerInfo {
         write(fields, "unfinished", &old.is_unfinished_pause, &new.is_unfinished_pause);
         write(fields, "exemption", &old.is_exemption, &new.is_exemption);
         write(fields, "paths", &old.paths, &new.paths);
+        write(fields, "host_report", &old.host_report, &new.host_report);
         self
     }
 

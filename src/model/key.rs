@@ -14,6 +14,9 @@ const TRIAL_PREFIX: &str = "dlock:doctor:";
 
 const ALARM_PREFIX: &str = "dlock:alarm:";
 
+/// The key of a group of hosts looks like that of an alarm, which version 0.6.0 hides. The number of an alarm has no leading zero.
+const HOSTS_PREFIX: &str = "dlock:alarm:0";
+
 /// The name of a lock: 1 to 200 bytes of UTF-8 without control characters and without whitespace at either end.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -91,6 +94,16 @@ impl Key {
     /// Returns the key that a host holds while it sends the alarms with this `name`. Two names with one key only take turns.
     pub(crate) fn of_alarm(name: &[u8]) -> Self {
         Self(format!("{ALARM_PREFIX}{}", crc32fast::hash(name)))
+    }
+
+    /// Returns the key on which the loops of a group of hosts have their entries.
+    pub(crate) fn of_hosts(group: &Self) -> Self {
+        Self(format!("{HOSTS_PREFIX}{}", crc32fast::hash(group.0.as_bytes())))
+    }
+
+    /// Returns whether this is the key of a group of hosts. Its leases never end, but exclude no client.
+    pub(crate) fn is_of_hosts(&self) -> bool {
+        self.0.strip_prefix(HOSTS_PREFIX).is_some_and(|rest| rest.parse::<u32>().is_ok())
     }
 
     /// Returns whether dlock uses the key for itself, so that no list shows it and no pattern includes it.

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::SystemTime;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use super::{DLOCK, DYNAMIC_DLOCK, Store, command, finish};
 
@@ -58,6 +58,23 @@ impl WallClock {
     /// Gives a command the clock that [`Self::set`] changes, even while the command runs.
     pub(crate) fn attach<'a>(&self, store: &Store, command: &'a mut Command) -> &'a mut Command {
         self.shift(command, 0).env("WALL_CLOCK_LINK", store.path("shift"))
+    }
+
+    /// Returns the path of a script that starts a `program` with the clock of [`Self::set`].
+    #[cfg(feature = "redis")]
+    pub(crate) fn wrap(&self, store: &Store, program: &str) -> &'static str {
+        let [library, link, script] =
+            [self.0.clone(), store.path("shift"), store.path(program)].map(|it| it.display().to_string());
+        let text = format!("#!/bin/sh\nLD_PRELOAD='{library}' WALL_CLOCK_LINK='{link}' exec {program} \"$@\"\n");
+        // A file that this process has open for writing could not be executed.
+        finish(command("sh").args(["-c", "printf %s \"$1\" >\"$0\" && chmod +x \"$0\"", &script, &text])).is(0, "", "");
+        script.leak()
+    }
+
+    /// Returns what the clock of [`Self::set`] shows now.
+    pub(crate) fn read(store: &Store) -> Timestamp {
+        let shift = fs::read_link(store.path("shift")).expect("the clock is set");
+        Timestamp::now() + SignedDuration::from_secs(shift.to_string_lossy().parse().expect("a number"))
     }
 
     /// Sets the clock of the commands that were given to [`Self::attach`].

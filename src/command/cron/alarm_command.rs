@@ -80,8 +80,10 @@ fn prepare(jobs: &Jobs, job: &Job, notification: &Notification, text: &Text) -> 
     let mut command = Command::new(&job.command[0]);
     command.arg("-c").args(job.notifier(notification.is_recovery)).stdin(input).process_group(0);
     command.envs(jobs.variables_of(job));
-    let (key, scheduled) = match notification.subject {
+    let (key, scheduled) = match &notification.subject {
         Subject::Job(message) => (job.key.to_string(), job.timetable().calendar.format(message.time())),
+        // The recovery may come from another host than the alarm.
+        Subject::Hosts(notice) => (format!("dlock@{}", notice.group), String::new()),
         _ => (format!("dlock@{}", config::info(None, None).host), String::new()),
     };
     set_variables(&mut command, jobs.settings.for_command());

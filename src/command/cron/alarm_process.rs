@@ -1,4 +1,4 @@
-//! A child of the loop that sends one notification. For jobs, it holds a lock meanwhile, and notes the message in their records.
+//! A child of the loop that sends one notification. For jobs and hosts, it holds a lock meanwhile, and notes the message in the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::alarm_command::{AlarmCommand, MAX_RUN};
 use super::alarm_text::{Sender, Text};
+use super::hosts_text;
 use super::jobs::{Job, Jobs};
-use super::notification::{Notification, Subject};
+use super::notification::{HostsNotice, Notification, Subject};
+use super::report_process::key_of_alarm;
 use super::{fork, records};
 use crate::codes::log_error;
 use crate::command::lease::acquire::{effective_ttl, hidden_request, new_id};
@@ -19,7 +21,7 @@ use crate::command::retry;
 use crate::command::view::many_keys::change_each;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
-use crate::job::{JobState, Message};
+use crate::job::{HostGroup, JobState, Message, Sent, Shortage};
 use crate::model::{AcquireResult, JobNote, Key, Timestamp, WaitMode};
 use crate::store::{Store, StoreError};
 
@@ -83,12 +85,16 @@ pub(super) fn start(
             is_retry,
             command: AlarmCommand::new(options.has_prefix),
         };
-        let shared = (options.may_log_in && !notification.messages().is_empty()).then(|| sending.send_once());
+        let is_about_hosts = matches!(notification.subject, Subject::Hosts(_));
+        let is_shared = is_about_hosts || !notification.messages().is_empty();
+        let shared = (options.may_log_in && is_shared).then(|| sending.send_once());
         let has_store_failed = matches!(shared, Some(Err(_)));
         let delivery = match shared {
             Some(Ok(delivery)) => delivery,
             // The job may have failed again. If not, the next poll raises the recovery once more.
             _ if matches!(notification.subject, Subject::Job(Message::Recovery(_))) => Delivery::Needless,
+            // Time without the store does not count for the hosts. The next report raises the message again.
+            _ if is_about_hosts => Delivery::Needless,
             // A second alarm does less harm than none.
             _ => {
                 shared.and_then(Result::err).inspect(|error| sending.warn_of_repetition(&error.error));
@@ -125,7 +131,11 @@ impl<'a> Sending<'a> {
         log::set_max_level(log::LevelFilter::Error);
         let settings = &self.jobs.settings;
         let store = &*records::open_again(settings)?;
-        let lock = if self.is_group() { self.lock_of_group() } else { Key::of_alarm(self.job.key.as_str().as_bytes()) };
+        let lock = match &self.notification.subject {
+            Subject::Group(_) => self.lock_of_group(),
+            Subject::Hosts(notice) => key_of_alarm(&notice.group, notice.command),
+            _ => Key::of_alarm(self.job.key.as_str().as_bytes()),
+        };
         let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
         let result = match retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT)) {
             Ok(AcquireResult::Granted(_)) => {
@@ -153,6 +163,9 @@ impl<'a> Sending<'a> {
 
     /// Sends the messages that the records still call for, and notes them there.
     fn send_unless_sent(&mut self, store: &dyn Store) -> Result<Delivery, StoreError> {
+        if let Subject::Hosts(notice) = &self.notification.subject {
+            return self.send_about_hosts(store, notice);
+        }
         // Another host may be half-way through the marks of a group that has this job.
         if matches!(self.notification.subject, Subject::Job(Message::Alarm(alarm)) if alarm.is_unstarted)
             && let Ok(Some(lock)) = store.inspect_head(&self.lock_of_group())
@@ -170,12 +183,34 @@ impl<'a> Sending<'a> {
         }
         let delivery = self.send(review);
         if matches!(delivery, Delivery::Sent { .. }) {
-            let results = change_each(&self.jobs.settings, store, &sent, &|key, sent| {
-                sent.marks().try_for_each(|mark| store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).map(drop))
-            });
-            results.into_iter().find_map(Result::err).inspect(|error| self.warn_of_repetition(error));
+            self.note(store, &sent);
         }
         Ok(delivery)
+    }
+
+    /// Sends a message about the hosts if their group still calls for it, and notes it in the record of its lock.
+    fn send_about_hosts(&mut self, store: &dyn Store, notice: &HostsNotice) -> Result<Delivery, StoreError> {
+        let HostsNotice { group, command, message } = notice;
+        let keys = [Key::of_hosts(group), key_of_alarm(group, *command)];
+        let (mut records, clocks) = retry(&self.jobs.settings, store, || records::read(store, &keys))?;
+        let now = clocks.store;
+        let sent = records.remove(1).map(|record| Shortage::stored(&record, now)).unwrap_or_default();
+        let Some(group) = HostGroup::of(&records.remove(0)?, now).filter(|group| message.is_needed(group, sent)) else {
+            return Ok(Delivery::Needless);
+        };
+        let delivery = self.run(hosts_text::of(&group, message.kind), Review { at: Some(now), ..Review::default() });
+        if matches!(delivery, Delivery::Sent { .. }) {
+            self.note(store, &[(keys[1].clone(), message.sent(now))]);
+        }
+        Ok(delivery)
+    }
+
+    /// Raises the marks of the messages that were `sent`.
+    fn note(&self, store: &dyn Store, sent: &[(Key, Sent)]) {
+        let results = change_each(&self.jobs.settings, store, sent, &|key, sent| {
+            sent.marks().try_for_each(|mark| store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).map(drop))
+        });
+        results.into_iter().find_map(Result::err).inspect(|error| self.warn_of_repetition(error));
     }
 
     /// Reads the records of the jobs. A record that cannot be read keeps its message.
@@ -219,6 +254,10 @@ impl<'a> Sending<'a> {
         } else {
             self.notification.text.clone()
         };
+        self.run(text, review)
+    }
+
+    fn run(&mut self, text: Text, review: Review) -> Delivery {
         let text = if self.is_retry { Text::for_retry(text) } else { text };
         match self.command.run(self.jobs, self.job, self.notification, &text) {
             Ok(()) => Delivery::Sent { at: review.at, needless: review.needless },

@@ -39,7 +39,7 @@ pub(super) struct Text {
 }
 
 impl Text {
-    fn new(summary: &str, facts: &str) -> Self {
+    pub(super) fn new(summary: &str, facts: &str) -> Self {
         Self { summary: output::escape(&output::redact(summary)), facts: plain(facts), ..Self::default() }
     }
 

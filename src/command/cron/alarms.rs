@@ -13,6 +13,7 @@ use super::outage::Outages;
 use super::outbox::Outbox;
 use super::probe::Report;
 use super::reload::Refusal;
+use super::reporter::Reporter;
 use super::state::States;
 use super::tell::tell;
 use crate::clock::BootInstant;
@@ -75,6 +76,18 @@ impl Alarms {
         self.is_file_broken = false;
         if is_edit {
             self.outbox.hurry();
+        }
+    }
+
+    pub(super) const fn is_file_broken(&self) -> bool {
+        self.is_file_broken
+    }
+
+    /// Takes the notifications that a report has raised. Such a report also shows that the store works.
+    pub(super) fn note_hosts(&mut self, notifications: Vec<Notification>) {
+        for notification in notifications {
+            self.has_store_failed = false;
+            self.outbox.post(notification);
         }
     }
 
@@ -221,7 +234,7 @@ impl Alarms {
     }
 
     /// Takes the results of the processes.
-    pub(super) fn listen(&mut self, jobs: &Jobs, states: &mut States) {
+    pub(super) fn listen(&mut self, jobs: &Jobs, states: &mut States, reporter: &mut Reporter) {
         self.outbox.listen(|notification, receipt| {
             if receipt.has_store_failed
                 && let Some(state) = states.get_mut(&notification.keys[0])
@@ -232,6 +245,9 @@ impl Alarms {
             }
             let Delivery::Sent { at, needless } = &receipt.delivery else { return };
             tell(MessageCode::AlarmSent, &format!("{} is sent", notification.name()));
+            if let (Subject::Hosts(notice), Some(at)) = (&notification.subject, at) {
+                reporter.note_sent(notice, *at);
+            }
             for (index, (key, message)) in notification.keys.iter().zip(notification.messages()).enumerate() {
                 if let Some(state) = states.get_mut(key).filter(|_| !needless.contains(&index)) {
                     let sequel = notification.sequel(&jobs.all[state.index]);

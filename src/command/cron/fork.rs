@@ -1,8 +1,8 @@
 //! Forks a child of the loop that works with the loop's data, and sends its results over a channel.
 
 use std::ffi::CStr;
-use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::{fmt, io};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
@@ -11,6 +11,7 @@ use nix::unistd::{ForkResult, Pid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::clock::BootInstant;
 use crate::command::catch_bugs;
 use crate::exit::ExitStatus;
 use crate::os::channel;
@@ -24,6 +25,19 @@ pub(super) struct Child {
     pub(super) pid: Pid,
     /// The channel, until the child has closed it.
     channel: Option<OwnedFd>,
+}
+
+/// Why a child has sent no message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failure {
+    Died,
+    Stuck,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Died { "its process has died" } else { "its process was stuck" })
+    }
 }
 
 /// The loop, as a child sees it.
@@ -96,6 +110,20 @@ impl Child {
         let message = channel::receive(channel).ok().flatten().map(|(message, _)| message);
         self.channel.take_if(|_| message.is_none());
         message
+    }
+
+    /// Returns the only message of a child, or why there is none. Returns `None` while the child works, up to its `deadline`.
+    pub(super) fn outcome<T: DeserializeOwned>(&mut self, deadline: BootInstant) -> Option<Result<T, Failure>> {
+        if let Some(message) = self.receive() {
+            return Some(Ok(message));
+        }
+        if self.channel.is_none() {
+            return Some(Err(Failure::Died));
+        }
+        deadline.left().is_zero().then(|| {
+            self.kill();
+            Err(Failure::Stuck)
+        })
     }
 
     pub(super) fn kill(&mut self) {

@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
 use super::file::CrontabFile;
+use super::hosts_line::HostsLine;
 use super::job_options::{JobOptions, Purpose};
 use super::slips::{self, Slips};
 use super::variables::{ALARM, OPTIONS, RECOVERY};
@@ -32,6 +33,7 @@ pub(super) struct Jobs {
     pub(super) overrides: Overrides,
     pub(super) all: Vec<Job>,
     pub(super) variables: Vec<Variable>,
+    pub(super) hosts: Option<HostsLine>,
 }
 
 /// A job of a crontab.
@@ -150,11 +152,12 @@ pub(super) fn read(text: &[u8], global: &args::Global, loaded: Option<&Jobs>) ->
     }
     errors.extend(unread.filter_map(|variable| reader.set(variable).err()));
     warnings.extend(reader.slips.finish(&variables, entries.last().map_or(0, |entry| entry.line)));
+    let hosts = HostsLine::read(&entries, &variables, &mut warnings);
     errors.sort();
     errors.dedup();
     warnings.sort();
     Reading {
-        jobs: found.map(|settings| Jobs { settings, overrides, all, variables }),
+        jobs: found.map(|settings| Jobs { settings, overrides, all, variables, hosts }),
         errors,
         warnings,
         has_other_store,
@@ -333,6 +336,12 @@ impl Jobs {
             groups.entry(variables).or_default().push(job.key.clone());
         }
         groups.into_values().collect()
+    }
+
+    /// Returns the names of the jobs for each alarm command, in the order of the file.
+    pub(super) fn by_alarm_command(&self) -> Vec<Vec<Key>> {
+        let mut groups = by_notifier(self.all.iter(), false);
+        self.all.iter().filter_map(|job| groups.remove(job.notifier(false)?)).collect()
     }
 
     /// Returns the number of the line that sets the variable with this `name` for a job.

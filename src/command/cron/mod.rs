@@ -1,10 +1,11 @@
 //! `dlock cron`: runs the jobs of a crontab, each on one of the hosts that have the file.
 //!
-//! The loop in [`scheduler`] has one thread and never uses the store, so nothing can block it. It has three kinds of children:
+//! The loop in [`scheduler`] has one thread and never uses the store, so nothing can block it. It has four kinds of children:
 //!
 //! - A [`probe`] reads the records of the jobs that need a look or a poll, over one connection, and stores new schedules.
 //! - A [`job_process`] is a `dlock run --schedule` for one job that the probe has found due. It needs no loop once its command runs.
 //! - An [`alarm_process`] runs the command of `DLOCK_ALARM` or `DLOCK_RECOVERY` once.
+//! - A [`report_process`] tells the store that the loop is alive, and counts the hosts of `DLOCK_HOSTS`.
 
 mod alarm_command;
 mod alarm_process;
@@ -16,6 +17,8 @@ mod dry_run;
 mod ending;
 mod file;
 mod fork;
+mod hosts_line;
+mod hosts_text;
 mod job_arguments;
 mod job_options;
 mod job_output;
@@ -32,6 +35,8 @@ mod probes;
 mod records;
 mod release_link;
 mod reload;
+mod report_process;
+mod reporter;
 mod runs;
 mod scheduler;
 mod slips;

@@ -6,7 +6,7 @@ use std::mem::discriminant;
 use super::alarm_text::Text;
 use super::jobs::{Job, Jobs};
 use super::outage::Kind;
-use crate::job::{Message, Sequel};
+use crate::job::{HostsMessage, Message, Sequel};
 use crate::model::Key;
 
 /// An alarm, or the recovery that follows it.
@@ -25,10 +25,19 @@ pub(super) enum Subject {
     Job(Message),
     /// Many jobs that no host has started. Each key has its message.
     Group(Vec<Message>),
+    Hosts(HostsNotice),
     Store(Kind),
     Loss,
     File,
     Test,
+}
+
+/// A message about a group of hosts, for the alarm command with this number in the file.
+#[derive(Clone)]
+pub(super) struct HostsNotice {
+    pub(super) group: Key,
+    pub(super) command: usize,
+    pub(super) message: HostsMessage,
 }
 
 impl Notification {
@@ -45,6 +54,7 @@ impl Notification {
     pub(super) const fn reason(&self) -> &'static str {
         match self.subject {
             Subject::Job(_) | Subject::Group(_) => "overdue",
+            Subject::Hosts(_) => "hosts",
             Subject::Store(_) => "store",
             Subject::Loss => "lost",
             Subject::File => "file",
@@ -55,9 +65,10 @@ impl Notification {
     /// Returns its name in the log.
     pub(super) fn name(&self) -> String {
         let noun = if self.is_recovery { "recovery" } else { "alarm" };
-        match self.subject {
+        match &self.subject {
             Subject::Job(_) => format!("the {noun} for '{}'", self.keys[0]),
             Subject::Group(_) => format!("the {noun} for a group of jobs"),
+            Subject::Hosts(notice) => format!("the {noun} about the hosts of '{}'", notice.group),
             Subject::Store(_) | Subject::Loss => format!("the {noun} about the store"),
             Subject::File => format!("the {noun} about the crontab"),
             Subject::Test => format!("the {noun}"),

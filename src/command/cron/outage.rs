@@ -18,7 +18,7 @@ use crate::store::{ErrorKind, StoreError};
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Trouble {
     pub(super) kind: Kind,
-    message: String,
+    pub(super) message: String,
 }
 
 /// What the troubles of one outage have in common.

@@ -39,19 +39,10 @@ impl Pending {
     /// Returns how the try of its process has ended, once it has.
     fn receipt(&mut self) -> Option<Receipt> {
         let (process, deadline) = self.process.as_mut()?;
-        if let Some(receipt) = process.receive() {
-            return Some(receipt);
-        }
-        let is_alive = process.channel().is_some();
-        let why = if !is_alive {
-            "its process has died"
-        } else if deadline.left().is_zero() {
-            process.kill();
-            "its process was stuck"
-        } else {
-            return None;
-        };
-        Some(Receipt { delivery: Delivery::Failed(why.into()), has_store_failed: is_alive })
+        Some(process.outcome(*deadline)?.unwrap_or_else(|failure| Receipt {
+            delivery: Delivery::Failed(failure.to_string()),
+            has_store_failed: failure == fork::Failure::Stuck,
+        }))
     }
 
     fn fail(&mut self, why: &str) {

@@ -22,6 +22,7 @@ use super::pace::Pace;
 use super::probe::{Found, Health};
 use super::probes::{Outcome, Probes};
 use super::reload::{Reloaded, Watch};
+use super::reporter::{Condition, Reporter};
 use super::runs::Runs;
 use super::state::{self, Awaited, State, States};
 use super::tell::tell;
@@ -65,6 +66,7 @@ struct Scheduler<'a> {
     runs: Runs,
     outages: Outages,
     alarms: Alarms,
+    reporter: Reporter,
     login: Login,
     ending: Option<Ending>,
 }
@@ -105,12 +107,14 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         pace: Pace::default(),
         runs: Runs::default(),
         outages: Outages::default(),
+        reporter: Reporter::new(began),
         login: Login::default(),
         ending: None,
     };
     scheduler.tell_loaded();
     while let Some(until) = scheduler.step(&mut signals) {
-        let channels = scheduler.runs.channels().chain(scheduler.probes.channels()).chain([signals.as_fd()]);
+        let children = scheduler.runs.channels().chain(scheduler.probes.channels()).chain(scheduler.reporter.channel());
+        let channels = children.chain([signals.as_fd()]);
         events.wait(&channels.map(|channel| (channel, PollFlags::POLLIN)).collect::<Vec<_>>(), Some(until));
     }
     scheduler.alarms.log_unsent();
@@ -132,8 +136,11 @@ impl Scheduler<'_> {
         let latest = BootInstant::now().after(MAX_SLEEP);
         if let Some(ending) = &mut self.ending {
             let stop_at = ending.stop_if_due(&self.runs);
-            let is_waiting = !self.runs.is_empty() || self.alarms.is_sending() && !ending.has_stopped();
-            return is_waiting.then(|| stop_at.map_or(latest, |at| at.min(latest)));
+            if self.runs.is_empty() && (!self.alarms.is_sending() || ending.has_stopped()) {
+                return self.reporter.leave(&self.jobs, !self.login.was_refused());
+            }
+            self.report();
+            return Some(stop_at.map_or(latest, |at| at.min(latest)));
         }
         self.reload();
         if self.login.has_new_text(&self.jobs.settings) {
@@ -143,7 +150,19 @@ impl Scheduler<'_> {
         self.end_outages();
         self.raise_alarms();
         let next_look = self.start_probe();
+        self.report();
         [next_start, next_look, Some(self.watch.next_read()), Some(latest)].into_iter().flatten().min()
+    }
+
+    /// Tells the store that this host is alive. The first probe tries the login before that.
+    fn report(&mut self) {
+        let may_log_in = !self.login.was_refused() && (self.was_connected || !self.probes.is_reading());
+        if !may_log_in {
+            self.reporter.interrupt();
+        }
+        let condition =
+            Condition { is_broken: self.alarms.is_file_broken(), is_ending: self.ending.is_some(), may_log_in };
+        self.reporter.report(&self.jobs, condition);
     }
 
     /// Starts a probe for the jobs that need a look or a poll. Returns when the next look is due.
@@ -202,7 +221,11 @@ impl Scheduler<'_> {
 
     /// Handles the messages of the children.
     fn listen(&mut self) {
-        self.alarms.listen(&self.jobs, &mut self.states);
+        self.alarms.listen(&self.jobs, &mut self.states, &mut self.reporter);
+        let about_hosts = self.reporter.listen(&self.jobs);
+        if self.ending.is_none() {
+            self.alarms.note_hosts(about_hosts);
+        }
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use memchr::memmem;
 use nix::unistd::User;
 
-use super::variables::{ALARM, OF_JOB, OPTIONS, RECOVERY};
+use super::variables::{ALARM, HOSTS, OF_JOB, OPTIONS, RECOVERY};
 use crate::cli::args;
 use crate::codes::MessageCode;
 use crate::command::run::Search;
@@ -67,7 +67,11 @@ impl Slips {
     pub(super) fn finish(mut self, variables: &[Variable], last_job: usize) -> Vec<Remark> {
         for Variable { line, name, value } in variables {
             let is_command = name == ALARM || name == RECOVERY;
-            let is_read = name == OPTIONS || is_command || Overrides::includes(name) || OF_JOB.contains(&&**name);
+            let is_read = name == OPTIONS
+                || name == HOSTS
+                || is_command
+                || Overrides::includes(name)
+                || OF_JOB.contains(&&**name);
             if name == "MAILTO" && !value.is_empty() {
                 self.add(
                     *line,
@@ -81,7 +85,7 @@ impl Slips {
                 self.add(*line, format!("{name} needs a command; write 'mail' before an address, or 'curl --data-binary @-' before a URL"));
             } else if !is_read
                 && name.starts_with("DLOCK")
-                && let Some(intended) = config::nearest(name, [ALARM, RECOVERY].into_iter())
+                && let Some(intended) = config::nearest(name, [ALARM, RECOVERY, HOSTS].into_iter())
             {
                 self.add(*line, format!("dlock does not read {name}; did you mean {intended}?"));
             } else if let Some(intended) = config::intended_variable(name) {
@@ -93,7 +97,7 @@ impl Slips {
                 );
             }
         }
-        for name in [OPTIONS, ALARM, RECOVERY] {
+        for name in [OPTIONS, ALARM, RECOVERY, HOSTS] {
             if env::var_os(name).is_some() && variables.iter().all(|variable| variable.name != name) {
                 self.add(0, format!("dlock reads {name} only from the crontab; set it there"));
             }

@@ -9,5 +9,8 @@ pub(super) const ALARM: &str = "DLOCK_ALARM";
 /// The command for the end of their alarms.
 pub(super) const RECOVERY: &str = "DLOCK_RECOVERY";
 
+/// The group of the hosts that run the file, and their minimum number.
+pub(super) const HOSTS: &str = "DLOCK_HOSTS";
+
 /// The variables of `dlock run` that may differ from job to job.
 pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];

@@ -105,8 +105,10 @@ const CRON: Page = Page {
          store fails for five minutes or loses its jobs, and if an edit breaks the file.",
         "A job gets at most one alarm an hour. If nothing changes, a reminder comes after a day, and then each week. \
          DLOCK_RECOVERY is a command that runs when the job has succeeded or was dismissed.",
+        "DLOCK_HOSTS=GROUP NUMBER names the hosts that run the file, and how many there must be. dlock hosts lists them. The alarm \
+         runs if there have been too few for 20 minutes.",
         "After SIGTERM or SIGINT, dlock starts nothing more and waits for the running jobs. A second signal stops them. \
-         dlock loads a changed file within seconds, or after SIGHUP. It keeps the old jobs if the file has an error.",
+         dlock loads a changed file within seconds, or after SIGHUP or SIGUSR2. It keeps the old jobs if the file has an error.",
     ],
     exit: &[
         ("0", "a signal has ended it, or the check has passed"),
@@ -146,6 +148,22 @@ const JOBS: Page = Page {
     ],
     exit: &[("0", "always, unless the store fails")],
     examples: &[("How did the night go?", "dlock jobs")],
+};
+
+const HOSTS: Page = Page {
+    about: &[
+        "Lists each dlock cron whose crontab has the line DLOCK_HOSTS=GROUP NUMBER: its host, its version, its start, its last \
+         report, and a checksum of its jobs. A checksum that most hosts do not share is marked with 'differs'.",
+        "The state is running, broken (it cannot load its file), ending, late (it has missed a report) or silent (it has not \
+         reported for 15 minutes). A silent host does not count. With --json it prints one object with a list 'groups', whose \
+         field names never change.",
+    ],
+    exit: &[
+        ("0", "the groups were listed, whether or not they have enough hosts"),
+        ("1", "no host has reported for a GROUP"),
+        ("75", "with --forget, the group still has a host"),
+    ],
+    examples: &[("Has the edit reached all hosts?", "dlock hosts shop")],
 };
 
 const OVERDUE: Page = Page {
@@ -352,11 +370,12 @@ const SETUP: Page = Page {
 };
 
 /// The page of each subcommand, in the order of the help.
-pub(super) const VERBS: [(&str, Page); 22] = [
+pub(super) const VERBS: [(&str, Page); 23] = [
     ("run", RUN),
     ("cron", CRON),
     ("status", STATUS),
     ("jobs", JOBS),
+    ("hosts", HOSTS),
     ("history", HISTORY),
     ("overdue", OVERDUE),
     ("unlock", UNLOCK),

@@ -26,12 +26,18 @@ pub(super) const PAUSE: Page = Page {
          stands for any text. A pattern also matches locks that no run has used yet. Running jobs continue, and \
          waiting runs go on waiting. A run that does not wait is skipped.",
         "A new pause of the same KEY replaces the earlier one. dlock resume ends a pause before its time.",
+        "With --wait, dlock returns once the locks have no holder. A run around this command does not count. The pause stays \
+         even if the wait fails.",
     ],
     exit: &[
         ("0", "the locks are paused; the names of those that are still held were printed"),
-        ("1", "a pause was ended before it had reached all its locks"),
+        ("1", "a pause has ended before it had reached all its locks, or during the wait"),
+        ("75", "locks are still held after --wait"),
     ],
-    examples: &[("Start no nightly jobs for four hours", "dlock pause 'nightly/*' --for 4h --note INC-42")],
+    examples: &[
+        ("Start no nightly jobs for four hours", "dlock pause 'nightly/*' --for 4h --note INC-42"),
+        ("Before a deploy, also wait for the running jobs", "dlock pause 'app/*' --for 30m --wait 10m"),
+    ],
 };
 
 pub(super) const RESUME: Page = Page {

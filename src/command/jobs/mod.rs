@@ -14,13 +14,13 @@ use self::table::Layout;
 use super::view::json::{Item, SCHEMA, millis, report_with, time};
 use super::view::key_filter::{Gaps, KeyFilter, ReadResult};
 use super::view::scan::Reader;
-use super::view::{job_state, messages, paused_keys};
+use super::view::{host_groups, job_state, messages, paused_keys};
 use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::{JobState, Standing};
+use crate::job::{HostGroup, JobState, Standing};
 use crate::model::{Event, Key, Record, Timestamp, matches};
 use crate::output::{Stream, Terminal};
 use crate::store::{OpenMode, Reach, StoreError};
@@ -60,6 +60,8 @@ struct Search<'a> {
 /// What a view has made of each job, those in trouble first.
 struct Found<R> {
     rows: Vec<(Standing, R)>,
+    /// The groups of hosts, if the reader yields them.
+    groups: Vec<HostGroup>,
     gaps: Gaps,
     /// The patterns that match no job.
     unmatched: Vec<String>,
@@ -70,7 +72,9 @@ pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus,
     let grace = job_state::grace(args.list.grace.as_deref())?;
     let patterns = paused_keys::patterns(&args.list.keys)?;
     let store = super::open(settings, OpenMode::Look)?;
-    let search = Search { reader: Reader::new(settings, &*store), patterns: &patterns, grace, today: OnceCell::new() };
+    let reader = Reader::new(settings, &*store);
+    let reader = if args.html { reader.with_host_groups() } else { reader };
+    let search = Search { reader, patterns: &patterns, grace, today: OnceCell::new() };
     let gaps = if args.html {
         page::print(&search)?
     } else if args.list.json {
@@ -99,17 +103,23 @@ impl Search<'_> {
         let filter =
             KeyFilter::Matching(if self.patterns.is_empty() { vec!["*".into()] } else { self.patterns.into() });
         let mut unmatched = self.patterns.to_vec();
+        let mut groups = Vec::new();
         let ReadResult { records: mut rows, gaps } = filter.fold(self.reader, Reach::All, |record| {
+            if record.key.is_of_hosts() {
+                groups.extend(host_groups::selected(&record, &filter, store.now()));
+                return None;
+            }
             let row = Job::of(&record, store.now(), self.grace).map(|job| (job.standing, to_row(&job)));
             unmatched.retain(|pattern| row.is_none() || !matches(pattern, &record.key));
             rest(record);
             row
         })?;
         rows.sort_by_cached_key(|(standing, _)| *standing);
+        groups.sort_by(|one, other| one.name.cmp(&other.name));
         for pattern in &unmatched {
             log_warn!(NothingToShow, "no key '{pattern}' has a schedule or a finished run in {}", store.describe());
         }
-        Ok(Found { rows, gaps, unmatched })
+        Ok(Found { rows, groups, gaps, unmatched })
     }
 
     fn today(&self) -> &Today {

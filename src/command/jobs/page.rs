@@ -15,9 +15,9 @@ use crate::command::print_parts;
 use crate::command::view::key_filter::Gaps;
 use crate::command::view::picture::Activity;
 use crate::command::view::waiting_holders::WaitingHolders;
-use crate::command::view::{json, messages};
+use crate::command::view::{host_groups, json, messages};
 use crate::exit::ExitError;
-use crate::job::{Month, Standing};
+use crate::job::{HostEntry, HostGroup, HostState, Month, Standing};
 use crate::model::{Failure, Holder, Key, OwnerInfo, Record, Timestamp, Unit};
 use crate::output;
 
@@ -92,6 +92,7 @@ impl Page<'_> {
                             @if !self.found.rows.is_empty() { a href="#locks" { "Who holds and who waits" } }
                         }
                         (self.gaps())
+                        @for group in &self.found.groups { (host_line(group)) }
                         @if !self.found.rows.is_empty() { (self.job_table()) }
                         (self.lock_table())
                     }
@@ -108,6 +109,7 @@ impl Page<'_> {
         let Found { gaps, unmatched, .. } = self.found;
         let is_whole = gaps.unseen.is_none() && gaps.unreadable.is_empty() && unmatched.is_empty();
         match self.found.rows.iter().filter(|(standing, _)| standing.needs_attention()).count() {
+            0 if self.found.groups.iter().any(HostGroup::is_short) => (Activity::Missed, "Hosts are missing".into()),
             0 if !is_whole => (Activity::Unknown, "Jobs may be missing".into()),
             0 if self.found.rows.is_empty() => (Activity::Idle, "No jobs yet".into()),
             0 => (Activity::Succeeded, "No job needs attention".into()),
@@ -293,6 +295,26 @@ fn text(text: &str) -> Markup {
 
 fn list(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Markup {
     html! { @for (index, item) in texts.into_iter().enumerate() { @if index > 0 { ", " } (text(item.as_ref())) } }
+}
+
+/// Returns the line about a group of hosts. It names the hosts that need attention.
+fn host_line(group: &HostGroup) -> Markup {
+    let tone = if group.is_short() { Activity::Missed } else { Activity::Succeeded };
+    let hosts = |is_meant: &dyn Fn(&HostEntry) -> bool| -> BTreeSet<&str> {
+        group.loops.iter().filter(|entry| is_meant(entry)).map(|entry| &*entry.info.host).collect()
+    };
+    let remarks = [
+        ("silent", group.silent().map(|entry| &*entry.info.host).collect()),
+        ("late", hosts(&|entry| entry.state == HostState::Late)),
+        ("broken file", hosts(&|entry| entry.report.is_broken)),
+        ("other jobs", hosts(&|entry| group.differs(entry))),
+    ];
+    html! {
+        p.scope {
+            b { (text(group.name.as_str())) } " " (state(tone, &host_groups::headcount(group)))
+            @for (remark, hosts) in remarks { @if !hosts.is_empty() { " · " (remark) ": " (list(hosts)) } }
+        }
+    }
 }
 
 /// Returns the class of the style sheet that has the colour of an activity.

@@ -129,7 +129,7 @@ impl KeyFilter {
         };
         // The pauses of the names come with the list, which saves a request.
         let is_for_names = |key: &Key| *key == Key::pauses() && self.shows_listed_pauses();
-        let is_needed = |key: &Key| is_wanted(key) || is_for_names(key);
+        let is_needed = |key: &Key| is_wanted(key) || is_for_names(key) || reader.has_host_groups && key.is_of_hosts();
         let (mut scan, mut pauses) = (Scan::new(reader, reach, &is_needed), Ok(None));
         while let Some(mut batch) = scan.next_batch()? {
             batch.extract_if(.., |(key, _)| is_for_names(key)).for_each(|(_, record)| pauses = record);

@@ -1,6 +1,7 @@
 //! Selects keys, reads their records, and describes them to people and programs.
 
 pub(super) mod follow;
+pub(super) mod host_groups;
 pub(super) mod job_state;
 pub(super) mod json;
 pub(super) mod key_filter;

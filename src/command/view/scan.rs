@@ -18,22 +18,29 @@ pub(in crate::command) struct Reader<'a> {
     pub(in crate::command) store: &'a dyn Store,
     timeout: Option<Duration>,
     needs_all_parts: bool,
+    /// Whether a list also yields the hidden keys of the groups of hosts.
+    pub(super) has_host_groups: bool,
 }
 
 impl<'a> Reader<'a> {
     /// Returns a reader that retries each request for `--store-timeout`.
     pub(in crate::command) fn new(settings: &Settings, store: &'a dyn Store) -> Self {
-        Self { store, timeout: Some(settings.store_timeout.value), needs_all_parts: false }
+        Self { store, timeout: Some(settings.store_timeout.value), needs_all_parts: false, has_host_groups: false }
     }
 
     /// Returns a reader for a caller that has its own way to retry.
     pub(in crate::command) fn without_retry(store: &'a dyn Store) -> Self {
-        Self { store, timeout: None, needs_all_parts: false }
+        Self { store, timeout: None, needs_all_parts: false, has_host_groups: false }
     }
 
     /// Returns a reader whose requests fail, and are retried, if any part of the store does not answer.
     pub(in crate::command) fn of_all_parts(self) -> Self {
         Self { needs_all_parts: true, ..self }
+    }
+
+    /// Returns a reader whose lists also yield the records of all groups of hosts.
+    pub(in crate::command) fn with_host_groups(self) -> Self {
+        Self { has_host_groups: true, ..self }
     }
 
     pub(super) fn retry<T>(self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {

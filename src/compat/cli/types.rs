@@ -213,6 +213,7 @@ macro_rules! released_verbs {
                     args::Subcommand::Cron(_) => Some("cron"),
                     args::Subcommand::Prune(_) => Some("prune"),
                     args::Subcommand::Dismiss(_) => Some("dismiss"),
+                    args::Subcommand::Hosts(_) => Some("hosts"),
                     args::Subcommand::Run(run) if run.dry_run => Some("--dry-run"),
                     args::Subcommand::Run(run) if run.catch_up => Some("--catch-up"),
                     args::Subcommand::Pause(pause) if pause.wait.is_some() => Some("--wait"),
@@ -226,6 +227,7 @@ macro_rules! released_verbs {
                     args::Subcommand::Jobs(_)
                     | args::Subcommand::Cron(_)
                     | args::Subcommand::Prune(_)
+                    | args::Subcommand::Hosts(_)
                     | args::Subcommand::Dismiss(_) => {
                         unreachable!("the callers refuse each novelty")
                     }

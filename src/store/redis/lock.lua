@@ -1255,6 +1255,8 @@ do
   -- While leases may live that one node list agreed to, the voter does not vote for another list: majorities of two lists
   -- may have no node in common.
   function note_tenure(ttl, list)
+    -- The entry of a host excludes no client, so it must not keep a restarted voter from voting.
+    if key:find('^dlock:alarm:0%d+$') then ttl = 0 end
     local known, longest = {}, 0
     local all = call('HGETALL', node)
     for at = 1, #all, 2 do known[all[at]] = all[at + 1] end

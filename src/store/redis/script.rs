@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "6d93f3f1989a74feec23b1d8977cd17bcae8b5f8";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "87a794a0cc7456c16c543222eadae9a6af357de6";
 
 #[cfg(test)]
 mod tests {

@@ -5,6 +5,9 @@ mod alarm_state;
 mod by_hand;
 mod file;
 mod fleet;
+mod hosts;
+#[cfg(feature = "redis")]
+mod hosts_alarm;
 #[cfg(feature = "redis")]
 mod outage;
 mod output;
@@ -31,7 +34,7 @@ use crate::support::{Done, Store, finish, wait_for};
 const NOTE: &str = r#"echo "$DLOCK_KEY $(echo $DLOCK_SCHEDULED | cut -c12-16) $DLOCK_ATTEMPT" >>starts"#;
 
 /// A command that runs until the test removes the file `hold`, or ends.
-const HOLD: &str = "touch hold; echo ready; while [ -e hold ]; do sleep 0.05; done";
+pub(crate) const HOLD: &str = "touch hold; echo ready; while [ -e hold ]; do sleep 0.05; done";
 
 /// Writes the file `crontab` in one step. It does not look as if it were still being written.
 pub(crate) fn write(store: &Store, text: &str) {
@@ -61,7 +64,7 @@ fn check(store: &Store, text: &str, options: &[&str]) -> Done {
 }
 
 /// Returns the lines of a job that a loop starts at once, with the real clock, because a first attempt has failed.
-fn due_job(store: &Store, name_and_options: &str, command: &str) -> String {
+pub(crate) fn due_job(store: &Store, name_and_options: &str, command: &str) -> String {
     let name = name_and_options.split(' ').next().expect("a name");
     store.run(&["run", name, &yearly(), "--", "false"]).is(1, "", "");
     let schedule = yearly().replace("--schedule=", "");

@@ -31,7 +31,9 @@ impl Quorum {
         until: BootInstant,
     ) -> Option<(Tally, VoteDecision)> {
         let fence = ask.proposal.map(|proposal| proposal.fence);
-        let mut tally = Tally::new(self.nodes.len(), fence, ask.ttl.unwrap_or_default().max(ask.min_hold));
+        // A node that has forgotten the entries of hosts does no harm, so it may vote at once.
+        let ttl = if key.is_of_hosts() { Duration::ZERO } else { ask.ttl.unwrap_or_default().max(ask.min_hold) };
+        let mut tally = Tally::new(self.nodes.len(), fence, ttl);
         tally.earlier = earlier;
         let mut round = {
             let state = self.state();

@@ -196,7 +196,9 @@ impl<'a> Reconfiguration<'a> {
             for name in self.closed.keys() {
                 let node = &self.nodes[name];
                 send_keep(&**node, &self.client)?;
-                let keys = assignment.elsewhere(node.list(Scope::Live)?.keys, name);
+                let mut keys = assignment.elsewhere(node.list(Scope::Live)?.keys, name);
+                // The loops add their entries again.
+                keys.retain(|key| !key.is_of_hosts());
                 for record in node.inspect_all(&keys)? {
                     held.extend(record?.filter(|record| !record.holders.is_empty()).map(|record| record.key));
                 }

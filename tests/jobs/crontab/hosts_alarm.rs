@@ -1,0 +1,181 @@
+//! The alarm about too few hosts. The store is a Redis with the clock of the hosts, because a directory has its own for leases.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use nix::sys::signal::Signal::{SIGHUP, SIGKILL};
+use serde_json::Value;
+
+use super::alarm::{ALARM, alarms, assert_has, await_alarm};
+use super::alarm_state::RECOVERY;
+use super::{Hosts, Loop, write};
+use crate::support::redis::{REDIS, Server};
+use crate::support::wall_clock::WallClock;
+use crate::support::{Store, has, wait_for};
+
+/// The hosts of the group `shop`, whose job does not become due.
+struct Group<'a> {
+    hosts: Hosts<'a>,
+    now: Cell<Timestamp>,
+}
+
+/// Runs a test on a new server that has the clock of [`WallClock::set`].
+fn on_server(test: fn(&Store, &Server)) {
+    if !has(REDIS) {
+        return;
+    }
+    let store = Store::new();
+    let server = Server::start(WallClock::new(&store).wrap(&store, REDIS), &[]);
+    test(&store.at(&server.url()), &server);
+}
+
+impl<'a> Group<'a> {
+    fn new(store: &'a Store, lines: &str) -> Self {
+        let now = Cell::new("2025-03-01T03:00Z".parse().expect("a time"));
+        let group = Self { hosts: Hosts::at(store, "03:00"), now };
+        group.write(lines);
+        group
+    }
+
+    fn write(&self, lines: &str) {
+        write(self.hosts.store, &format!("{lines}# dlock: k\n0 3 1 1 * true\n"));
+    }
+
+    fn start(&self, host: &str) -> Loop<'a> {
+        let running = self.hosts.start_without_store(host);
+        self.await_reports(&[&running]);
+        running
+    }
+
+    fn json(&self) -> Value {
+        serde_json::from_str::<Value>(&self.hosts.run(&["hosts", "--json"]).stdout).expect("JSON")["groups"][0].clone()
+    }
+
+    /// Waits until these loops have reported since the last step of the clock, and have sent what follows from that.
+    #[track_caller]
+    fn await_reports(&self, loops: &[&Loop]) {
+        let time = |entry: &Value| entry["last_report"].as_str()?.parse::<Timestamp>().ok();
+        let is_fresh = |entry: &Value| time(entry) >= Some(self.now.get() - Duration::from_secs(1));
+        wait_for("the reports", || {
+            let entries = self.json()["loops"].as_array().cloned().unwrap_or_default();
+            loops.iter().all(|running| entries.iter().any(|entry| entry["pid"] == running.pid() && is_fresh(entry)))
+        });
+        await_rest(loops);
+    }
+
+    /// Moves the clock on by more than `minutes`, because it has run a little since the last step.
+    fn jump(&self, minutes: u64) {
+        let shown = WallClock::read(self.hosts.store);
+        self.now.set(shown + Duration::from_secs(minutes * 60 + 1));
+        WallClock::set(self.hosts.store, self.now.get());
+    }
+
+    /// Lets these minutes pass, in steps of one report.
+    #[track_caller]
+    fn pass(&self, minutes: u64, loops: &[&Loop]) {
+        for _ in 0..minutes / 5 {
+            self.jump(5);
+            self.await_reports(loops);
+        }
+    }
+}
+
+fn await_rest(loops: &[&Loop]) {
+    wait_for("the end of all children", || loops.iter().all(|running| running.children().is_empty()));
+}
+
+#[test(quick(redis))]
+fn a_killed_host_gives_one_alarm_a_reminder_and_one_recovery() {
+    on_server(|store, _| {
+        let group = Group::new(store, &format!("DLOCK_HOSTS=shop 3\n{ALARM}{RECOVERY}"));
+        let [one, two, three] = ["web1", "web2", "web3"].map(|host| group.start(host));
+        three.signal(SIGKILL);
+        group.pass(10, &[&one, &two]);
+        assert_eq!(group.json()["loops"][2]["state"], "late");
+        group.pass(20, &[&one, &two]);
+        assert_eq!((&group.json()["silent"][0]["host"], alarms(store).len()), (&"web3".into(), 0));
+        group.pass(5, &[&one, &two]);
+        let parts =
+            ["hosts dlock@shop |", ": 2 of 3 hosts.", "web1, web2\nweb3 has been silent since ", "dlock hosts shop\n"];
+        assert_has(&await_alarm(store, 1), &parts);
+
+        // A new loop finds the alarm in the store.
+        one.stop();
+        let one = group.start("web1");
+        group.pass(70, &[&one, &two]);
+        await_alarm(store, 1);
+        group.jump(24 * 60);
+        group.pass(25, &[&one, &two]);
+        assert_has(&await_alarm(store, 2), &["This is a reminder."]);
+        let three = group.start("web3");
+        group.pass(15, &[&one, &two, &three]);
+        assert_has(&await_alarm(store, 3), &["over: hosts dlock@shop |'shop' has enough hosts again|"]);
+    });
+}
+
+#[test(quick(redis))]
+fn ten_rollouts_give_no_alarm_and_leave_no_entry() {
+    on_server(|store, _| {
+        let group = Group::new(store, &format!("DLOCK_HOSTS=shop 2\n{ALARM}"));
+        let mut loops = ["a0", "b0"].map(|host| group.start(host));
+        for rollout in 1..=10 {
+            // Each pod ends before its successor starts.
+            let [old, other] = loops;
+            old.stop();
+            group.pass(5, &[&other]);
+            let first = group.start(&format!("a{rollout}"));
+            other.stop();
+            loops = [first, group.start(&format!("b{rollout}"))];
+        }
+        let shown = group.json();
+        let names: Vec<&Value> = shown["loops"].as_array().into_iter().flatten().map(|entry| &entry["host"]).collect();
+        assert_eq!(names, ["a10", "b10"]);
+        assert!(shown["silent"][0].is_null() && alarms(store).is_empty(), "{shown}");
+    });
+}
+
+#[test(quick(redis))]
+fn time_without_the_store_does_not_count() {
+    on_server(|store, server| {
+        let group = Group::new(store, &format!("DLOCK_HOSTS=shop 2\n{ALARM}"));
+        let running = group.start("web1");
+        group.pass(15, &[&running]);
+        server.ask(&["ACL", "SETUSER", "default", "-evalsha", "-eval"]);
+        group.jump(5);
+        running.await_log("cannot report this host");
+        await_rest(&[&running]);
+        server.ask(&["ACL", "SETUSER", "default", "+@all"]);
+        group.pass(5, &[&running]);
+        assert_eq!(alarms(store), [""; 0]);
+        group.pass(5, &[&running]);
+        assert_has(&await_alarm(store, 1), &["1 of 2 hosts"]);
+    });
+}
+
+#[test(quick(redis))]
+fn each_alarm_command_gets_the_alarm_and_a_later_shortage_is_no_reminder() {
+    on_server(|store, _| {
+        let lines = |minimum: u32| {
+            let other = ALARM.replace("$DLOCK_REASON", "other $DLOCK_REASON");
+            format!("DLOCK_HOSTS=shop {minimum}\n{other}# dlock: first\n0 3 1 1 * true\n{ALARM}")
+        };
+        let group = Group::new(store, &lines(3));
+        let [one, two] = ["web1", "web2"].map(|host| group.start(host));
+        group.pass(20, &[&one, &two]);
+        await_alarm(store, 2);
+        for (count, (minimum, minutes)) in (2..).zip([(2, 45), (3, 25)]) {
+            group.write(&lines(minimum));
+            for running in [&one, &two] {
+                running.signal(SIGHUP);
+                running.await_count("loaded", count);
+            }
+            await_rest(&[&one, &two]);
+            group.pass(minutes, &[&one, &two]);
+        }
+        await_alarm(store, 4);
+        let all = alarms(store);
+        assert_eq!(all.iter().filter(|alarm| alarm.starts_with("other hosts")).count(), 2);
+        assert!(all.iter().all(|alarm| !alarm.contains("reminder")), "{all:#?}");
+    });
+}
