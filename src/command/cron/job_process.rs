@@ -203,6 +203,7 @@ impl JobProcess {
         self.tell_loop(run.finding());
         tell(MessageCode::JobStarted, &run.describe_start());
         self.output.iter_mut().for_each(JobOutput::begin);
+        run.make_way();
         Ok(run.finish())
     }
 

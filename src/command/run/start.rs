@@ -1,6 +1,7 @@
 //! The fifth step of a run: records the attempt of a job, and lets the guardian start the command.
 
 use std::mem;
+use std::time::Duration;
 
 use super::job::Job;
 use super::{Plan, Run, RunReport, Stop, Supervision};
@@ -16,11 +17,21 @@ use crate::job::Finding;
 use crate::model::{Fence, Mode, SkipReason};
 use crate::os::forced_exit;
 
+/// How long a run may wait for the answer whether its database is nearly full. It handles no signal meanwhile.
+const MAX_TIME_TO_MAKE_WAY: Duration = Duration::from_secs(3);
+
 impl Run<'_> {
     /// Starts the command with the variables of `dlock run`.
     pub(in crate::command) fn start(&mut self) -> Result<(), Stop> {
         let environment = self.environment();
         self.start_with(environment)
+    }
+
+    /// Closes the connections to a nearly full database. The command, or those that start with it, may have to log in there.
+    pub(in crate::command) fn make_way(&self) {
+        // The first renewal is due after a ninth of the ttl at the earliest.
+        let limit = (self.leases[&self.plan.options.request.key].ttl() / 10).min(MAX_TIME_TO_MAKE_WAY);
+        self.store.connections().make_way_for_commands(BootInstant::now().after(limit));
     }
 
     /// Returns the fence of the run's own key.

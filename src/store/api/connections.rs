@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::error::StoreError;
 use super::parallel;
+use crate::clock::BootInstant;
 use crate::model::Key;
 
-/// The connections of a store to its servers. No method sends a request, so a wrapper of a store passes them on as a whole.
+/// The connections of a store to its servers. No method needs a retry, so a wrapper of a store passes them on as a whole.
 pub trait Connections {
     /// Returns for how long the server has asked this process to send no request, with the header `Retry-After`.
     fn retry_after(&self) -> Duration {
@@ -27,6 +28,12 @@ pub trait Connections {
     fn has_many_holders(&self) -> bool {
         false
     }
+
+    /// Lets holders count as many sooner, if their commands may need connections to the same server. Asks the server at once.
+    ///
+    /// Without an answer by `until`, the holder keeps its connections for now.
+    #[expect(unused_variables, reason = "only a SQL database has few connections")]
+    fn make_way_for_commands(&self, until: BootInstant) {}
 
     /// Returns a message that names the servers which keep a request from its answer, if the store asks several at once.
     fn explain_silence(&self) -> Option<String> {

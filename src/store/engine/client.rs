@@ -41,6 +41,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) creators: Creators,
     /// Whether holders were many when a holder of this process last asked.
     pub(super) has_many_holders: AtomicBool,
+    /// Whether the holders of this process leave a nearly full server to their commands.
+    pub(in crate::store) makes_way: AtomicBool,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,
     /// The time before which the server wants no request.
@@ -70,6 +72,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             unconfirmed: Mutex::default(),
             creators: Creators::default(),
             has_many_holders: AtomicBool::new(false),
+            makes_way: AtomicBool::new(false),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),
         }

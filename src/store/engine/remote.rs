@@ -133,6 +133,11 @@ pub(in crate::store) trait Operations: Remote {
     /// See [`Store::delete_if`](crate::store::Store::delete_if).
     fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, Failure<Self>>;
 
+    /// Closes the idle connections if holders are many, and returns whether they are.
+    fn leave_if_many(&self, _until: BootInstant) -> Result<bool, Failure<Self>> {
+        Ok(false)
+    }
+
     /// Waits until the caller has to act, or until its time is over.
     fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<Self>>;
 }
@@ -323,6 +328,12 @@ impl<B: Operations> Connections for B {
 
     fn has_many_holders(&self) -> bool {
         self.client().has_many_holders.load(Ordering::Relaxed)
+    }
+
+    fn make_way_for_commands(&self, until: BootInstant) {
+        self.client().makes_way.store(true, Ordering::Relaxed);
+        // After an error, the first watch asks again.
+        let _ = self.leave_if_many(until);
     }
 
     fn parallel_requests(&self) -> usize {

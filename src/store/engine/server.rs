@@ -197,6 +197,10 @@ impl<S: Transactions + Waits + Overflow> Operations for S {
         })
     }
 
+    fn leave_if_many(&self, until: BootInstant) -> Result<bool, Failure<Self>> {
+        wait::leave_if_many(self, until)
+    }
+
     fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<S>> {
         wait::wait(self, wait)
     }

@@ -252,20 +252,28 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
     if is_holder {
         wait.limit = wait.limit.min(S::HOLDER_LIMIT);
     }
-    if is_holder && let Some(until) = wait.until {
-        let has_many_holders = server.has_many_holders(until)?;
-        client.has_many_holders.store(has_many_holders, Ordering::Relaxed);
-        if has_many_holders {
-            // Leave the connections to other clients. The holder notices an unlock at its next heartbeat.
-            client.idle.clear();
-            clock::sleep(until.left());
-            return Ok(());
-        }
+    if is_holder
+        && let Some(until) = wait.until
+        && leave_if_many(server, until)?
+    {
+        // The holder notices an unlock at its next heartbeat.
+        clock::sleep(until.left());
+        return Ok(());
     }
     client.watchers.add(isize::from(is_holder));
     let result = connect_and_wait(server, &wait);
     client.watchers.add(-isize::from(is_holder));
     result
+}
+
+/// Leaves the connections to other clients if holders are many, and returns whether they are.
+pub(super) fn leave_if_many<S: Waits>(server: &S, until: BootInstant) -> Result<bool, Failure<S>> {
+    let has_many_holders = server.has_many_holders(until)?;
+    server.client().has_many_holders.store(has_many_holders, Ordering::Relaxed);
+    if has_many_holders {
+        server.client().idle.clear();
+    }
+    Ok(has_many_holders)
 }
 
 /// Takes an idle connection or opens one, subscribes to the channel of the wait, and waits.

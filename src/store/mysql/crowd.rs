@@ -37,15 +37,17 @@ impl MysqlBackend {
     ///
     /// A holder that gives up its connection may not get one again, so it does not make room for other programs.
     pub(super) fn holders_are_many(&self, until: BootInstant) -> Result<bool, RequestError> {
-        let Usage { is_half, mine, waiting, most, .. } = self.current_usage(until)?;
-        let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
-        if !is_half || !are_many(mine) {
-            return Ok(false);
-        }
+        let Usage { is_half, is_crowded, mine, waiting, most } = self.current_usage(until)?;
         // Other programs may use the same login, and an idle session does not show whose it is. A holder has up to two.
-        let count = || self.execute(&[self.statements.count_holders(most)], until);
-        Ok(are_many(waiting * 2)
-            || are_many(count()?.first().and_then(|result| result.number(0)).unwrap_or_default() * 2))
+        let of_holders = || {
+            let results = self.execute(&[self.statements.count_holders(most)], until)?;
+            Ok::<_, RequestError>(results.first().and_then(|result| result.number(0)).unwrap_or_default() * 2)
+        };
+        if is_crowded && self.client.makes_way.load(Ordering::Relaxed) && of_holders()?.min(mine) > FEW_SESSIONS / 2 {
+            return Ok(true);
+        }
+        let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
+        Ok(is_half && are_many(mine) && (are_many(waiting * 2) || are_many(of_holders()?)))
     }
 
     /// Returns how many connections are in use, as an idle connection or a new one finds out.

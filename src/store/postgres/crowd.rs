@@ -102,7 +102,9 @@ impl PostgresBackend {
         if lock(&self.crowded_until).is_some_and(|until| !until.left().is_zero()) {
             return Ok(true);
         }
-        let Usage { has_many_holders, .. } = self.with_connection(until, |connection| usage(connection, until))?;
+        let usage = self.with_connection(until, |connection| usage(connection, until))?;
+        let has_many_holders =
+            usage.has_many_holders || usage.crowds_commands && self.client.makes_way.load(Ordering::Relaxed);
         *lock(&self.crowded_until) =
             has_many_holders.then(|| BootInstant::now().after(CROWDED_SPAN + jitter(CROWDED_SPAN)));
         Ok(has_many_holders)
@@ -111,8 +113,11 @@ impl PostgresBackend {
 
 /// What follows from the rows of [`USAGE`].
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 struct Usage {
     has_many_holders: bool,
+    /// Whether three quarters of the connections are in use, and dlock has more than two holders need.
+    crowds_commands: bool,
     has_no_room: bool,
     uses_many: bool,
 }
@@ -145,6 +150,7 @@ fn count_usage(connection: &mut Connection, until: BootInstant) -> Result<Usage,
         // A holder that gives up its connection may not get one again, so it does not make room for other logins.
         usage.has_many_holders |=
             of_login * 2 >= limit && own * 4 >= limit && own > FEW_CONNECTIONS.min((limit / 2).saturating_sub(1));
+        usage.crowds_commands |= used * 4 >= limit * 3 && own > FEW_CONNECTIONS / 2;
         // Waiters take at most half of what other programs leave free.
         let free = limit.saturating_sub(used - own);
         usage.has_no_room |= own * 2 > free || of_login * 4 >= limit * 3;

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::slow::await_renewal;
+use crate::jobs::crontab::{self, HOLD, Loop, due_job};
 use crate::support::address::PORT;
 use crate::support::postgres::{self, Pooler, has_pooler, has_postgres};
 use crate::support::relay::{Connections, Relay, Verdict, end, pump};
@@ -329,4 +330,41 @@ fn nats_at_the_limit_of_an_account() {
         crowd.len() >= 8 && store.run(&["status", "--store-timeout", "0.3"]).status.code() == Some(69)
     });
     waits_for_room(&store, crowd, "connections exceeded");
+}
+
+/// Checks that eight jobs of a crontab leave most connections free, once a `crowd` has taken three quarters of them.
+fn jobs_make_way<T>(store: &Store, crowd: impl FnOnce() -> T, count_connections: impl Fn() -> usize) {
+    let jobs: Vec<String> = (0..8).map(|job| due_job(store, &format!("k{job}"), HOLD)).collect();
+    crontab::write(store, &jobs.concat());
+    let _crowd = crowd();
+    let before = count_connections();
+    let running = Loop::of(store, "loop", store.dlock(&["cron", "crontab"]).current_dir(store.dir.path()));
+    (0..8).for_each(|job| running.await_log(&format!("'k{job}' has started")));
+    wait_for("the holders to disconnect", || count_connections() <= before + 6);
+    std::fs::remove_file(store.path("hold")).expect("the jobs run");
+    assert_eq!(running.stop().matches("has succeeded").count(), 8);
+}
+
+#[test(ci(postgres), calm)]
+fn the_jobs_of_a_crontab_make_way_on_a_nearly_full_postgres() {
+    if has_postgres() {
+        let store = Store::on_own_postgres(postgres::Server::start(&["max_connections=80"]));
+        let server = store.postgres();
+        let crowd = || (0..58).map(|_| session(&server.url()).expect("there is room")).collect::<Vec<_>>();
+        let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'dlock'";
+        jobs_make_way(&store, crowd, || server.ask(count).parse().expect("a number"));
+    }
+}
+
+#[test(ci(mysql), calm)]
+fn the_jobs_of_a_crontab_make_way_on_a_nearly_full_mysql() {
+    if mysql::has_mysql() {
+        let settings = ["max_connections=100", "connect_timeout=600", "max_connect_errors=1000"];
+        let store = Store::on_own_mysql(mysql::Server::start(&settings));
+        let server = store.mysql();
+        let crowd =
+            || (0..75).map(|_| TcpStream::connect((&*server.host, PORT)).expect("there is room")).collect::<Vec<_>>();
+        let count = "SELECT count(*) FROM information_schema.PROCESSLIST WHERE user <> 'unauthenticated user'";
+        jobs_make_way(&store, crowd, || server.try_ask(count).expect("it answers").parse().expect("a number"));
+    }
 }
