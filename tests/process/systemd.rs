@@ -6,6 +6,8 @@ use std::thread;
 
 use nix::sys::signal::Signal;
 
+use crate::jobs::crontab::{self, HOLD, due_job};
+use crate::project::manual::{blocks_in, page};
 use crate::stores::file::users::may_unshare;
 use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, has, skipped, wait_for};
 
@@ -79,12 +81,38 @@ impl Systemd {
     }
 
     fn systemctl(&self, args: &[&str]) -> Done {
+        self.call("systemctl", args)
+    }
+
+    fn call(&self, program: &str, args: &[&str]) -> Done {
         let init = child_of(self.init.pid().as_raw()).to_string();
         finish(
-            command("nsenter")
-                .args(["-t", &init, "-m", "-p", "-u", "-i", "-n", "-C", "-r", "-w", "systemctl"])
-                .args(args),
+            command("nsenter").args(["-t", &init, "-m", "-p", "-u", "-i", "-n", "-C", "-r", "-w", program]).args(args),
         )
+    }
+
+    /// Installs the manual's unit for `dlock cron` with these jobs, and a network that notes when it goes down.
+    fn install_cron(&self, jobs: &str) {
+        let unit =
+            blocks_in(&page("crontab"), "text").into_iter().find(|it| it.contains("[Unit]")).expect("it is there");
+        // The default dependencies would start the services of this machine.
+        let own = "[Unit]\nDefaultDependencies=no\n";
+        let unit = unit.replace("[Unit]\n", own).replace("User=app", "User=root").replace("=~", &format!("={PLACE}"));
+        let unit = unit.replace("/usr/local/bin", "/run").replace("/etc/app/app.", &format!("{PLACE}/"));
+        let network =
+            format!("{own}Before=network-online.target\n[Service]\nRemainAfterExit=yes\nExecStop=touch {PLACE}/down\n");
+        let online = format!("{own}Wants=net.service\n");
+        for (name, text) in [("app-cron.service", unit), ("net.service", network), ("network-online.target", online)] {
+            fs::write(self.store.path(&format!("units/{name}")), text).expect("a file");
+        }
+        crontab::write(&self.store, &format!("DLOCK_STORE=file:{PLACE}/locks\n{jobs}"));
+        self.systemctl(&["daemon-reload"]).is(0, "", "");
+        self.systemctl(&["start", "systemd-journald"]).is(0, "", "");
+        self.systemctl(&["start", "app-cron"]).is(0, "", "");
+    }
+
+    fn journal(&self, priority: &str) -> String {
+        self.call("journalctl", &["-u", "app-cron", "-o", "cat", "-p", priority]).stdout
     }
 
     /// Defines a service that writes its output to the file of its name.
@@ -183,4 +211,35 @@ fn the_stop_of_a_service_reaches_its_command_once() {
         assert_eq!(systemd.output("job"), "ready\nTERM\n");
         systemd.systemctl(&["show", "-P", "Result", "job"]).is(0, "success\n", "");
     }
+}
+
+#[test(all, alone)]
+fn the_unit_of_the_manual_logs_each_failure_and_keeps_the_network_for_a_running_job() {
+    let Some(systemd) = Systemd::start() else { return };
+    let store = &systemd.store;
+    let jobs = [
+        ("chatty", "seq 60000; touch said"),
+        ("bad", "until [ -e said ]; do sleep 0.05; done; exit 3"),
+        ("long", &format!("{HOLD}; ! test -e down")),
+    ];
+    systemd.install_cron(&jobs.map(|(name, command)| due_job(store, name, command)).concat());
+    wait_for("the failure", || systemd.journal("warning").contains("dlock: 'bad' has failed"));
+    assert_eq!(systemd.journal("warning").lines().count(), 1);
+    wait_for("all output", || systemd.journal("info").matches("chatty: ").count() == 60_000);
+    systemd.systemctl(&["reload", "app-cron"]).is(0, "", "");
+    wait_for("the reload", || systemd.journal("info").matches("loaded 3 jobs").count() == 2);
+
+    systemd.systemctl(&["stop", "--no-block", "app-cron", "network-online.target", "net"]).is(0, "", "");
+    wait_for("the end to begin", || systemd.journal("info").contains("waiting up to 2h for 'long'"));
+    fs::remove_file(store.path("hold")).expect("the job runs");
+    wait_for("the network to go down", || store.path("down").exists());
+    assert!(store.status("long")["schedule"]["last_success"].is_object());
+}
+
+#[test(all)]
+fn the_unit_of_the_manual_fails_with_a_broken_file() {
+    let Some(systemd) = Systemd::start() else { return };
+    systemd.install_cron("0 3 * * * job without a name\n");
+    wait_for("the failure", || systemd.systemctl(&["--failed"]).stdout.contains("app-cron.service"));
+    wait_for("the message", || systemd.journal("err").contains("crontab:2: the job has no name"));
 }
