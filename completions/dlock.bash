@@ -98,7 +98,7 @@ _dlock() {
 
     case "${cmd}" in
         dlock)
-            opts="-S -q -v -h -V --store --store-file --config --store-timeout --quiet --verbose --log-format --help --version run cron status jobs hosts history overdue unlock pause resume wait dismiss forget prune acquire renew release check fence guard setup doctor metrics completions man"
+            opts="-S -q -v -h -V --store --store-file --config --store-timeout --quiet --verbose --log-format --help --version run cron status jobs history overdue unlock pause resume wait dismiss forget prune hosts acquire renew release check fence guard setup doctor metrics completions man"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -38,7 +38,6 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "run" -d 'Run a command 
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "cron" -d 'Run the jobs of a crontab, each on one of many hosts'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "status" -d 'Show who holds locks and who waits for them'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "jobs" -d 'Show the state of all jobs, with problems first'
-complete -c dlock -n "__fish_dlock_needs_command" -f -a "hosts" -d 'Show the hosts that run each crontab'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "history" -d 'Show who held locks and how each run ended'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "overdue" -d 'List the scheduled jobs that have not succeeded in time'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "unlock" -d 'Stop the holder of a lock, and free the lock'
@@ -48,6 +47,7 @@ complete -c dlock -n "__fish_dlock_needs_command" -f -a "wait" -d 'Wait until a 
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "dismiss" -d 'Give up the times of a job that have passed without a success'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "forget" -d 'Remove the schedule, build number and past runs of a free lock'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "prune" -d 'Delete the locks that no run has asked for in a long time'
+complete -c dlock -n "__fish_dlock_needs_command" -f -a "hosts" -d 'Show the hosts that run each crontab'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "acquire" -d 'Acquire a lock, and print the id of the lease'
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "renew" -d 'Extend a lease from \'dlock acquire\''
 complete -c dlock -n "__fish_dlock_needs_command" -f -a "release" -d 'End a lease from \'dlock acquire\''
@@ -145,17 +145,6 @@ complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l html -d 'Print a we
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
-json\t'One JSON object in each line'"
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l json -d 'Print JSON'
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l forget -d 'Remove a group that has no host any more'
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s q -l quiet -d 'Print only errors and important warnings'
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s v -l verbose -d 'Print more messages'
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l since -d 'Only the last DUR [default with --timeline: 24h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
@@ -262,6 +251,17 @@ complete -c dlock -n "__fish_dlock_using_subcommand prune" -l json -d 'Print JSO
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -s h -l help -d 'Print help'
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
+json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l json -d 'Print JSON'
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l forget -d 'Remove a group that has no host any more'
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s q -l quiet -d 'Print only errors and important warnings'
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s v -l verbose -d 'Print more messages'
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s w -l wait -d 'Wait for the lock for at most DUR [default: no limit]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s E -l conflict-exit-code -d 'Exit with N if the lock stays busy or the run is skipped [default: 75]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l if-fence -d 'Acquire the lock only if it is free and its last fencing token is N' -r

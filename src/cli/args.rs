@@ -89,8 +89,6 @@ pub(crate) enum Subcommand {
     Status(Status),
     /// Show the state of all jobs, with problems first
     Jobs(Jobs),
-    /// Show the hosts that run each crontab
-    Hosts(Hosts),
     /// Show who held locks and how each run ended
     History(History),
     /// List the scheduled jobs that have not succeeded in time
@@ -110,6 +108,8 @@ pub(crate) enum Subcommand {
     Forget(Forget),
     /// Delete the locks that no run has asked for in a long time
     Prune(Prune),
+    /// Show the hosts that run each crontab
+    Hosts(Hosts),
 
     /// Acquire a lock, and print the id of the lease
     Acquire(Acquire),

@@ -321,7 +321,13 @@ pub(super) fn one_line(error: &clap::Error, args: &[OsString]) -> String {
     let tip = text.lines().find_map(|line| line.trim().strip_prefix("tip: "));
     // This tip would turn a misspelled option into a key or a command.
     let tip = tip.filter(|tip| !tip.starts_with("to pass"));
-    let tip = tip.map(|tip| format!("; {tip}"));
+    let mut tip = tip.map(|tip| format!("; {tip}"));
+    // clap lists the most similar verb last. With so many verbs, a third one is only noise.
+    if let Some(ContextValue::Strings(verbs)) = error.get(ContextKind::SuggestedSubcommand)
+        && let [_, .., second, first] = &verbs[..]
+    {
+        tip = Some(format!("; some similar verbs exist: '{second}', '{first}'"));
+    }
     let help = verb.map_or_else(|| "dlock --help".into(), |verb| format!("dlock {verb} --help"));
     format!("{}{}; see '{help}'", message.join(" "), tip.unwrap_or_default()).replace("subcommand", "verb")
 }

@@ -13,6 +13,9 @@ use crate::os::zone_files::{self, LOCAL_FILE};
 /// What to do on a machine without zone files.
 const INSTALL: &str = "install the package 'tzdata'";
 
+/// What to do about a local zone that cannot be loaded. The variable works for each verb, and in a crontab.
+const NAME_A_ZONE: &str = "name a zone in CRON_TZ, or in the option '--time-zone' of the job";
+
 pub(crate) const CRON_TZ: &str = "CRON_TZ";
 
 /// Returns the zone that `CRON_TZ` names. Some cron daemons read the times of a crontab in it.
@@ -56,9 +59,8 @@ fn local() -> Result<Zone, ExitError> {
     if let Some(zone) = variable.as_deref().and_then(Zone::named) {
         return Ok(zone);
     }
-    // `dlock cron` has no option for the zone, but this variable works for each verb, and in a crontab.
     zone_files::check_local()
-        .map_err(|why| config(format!("cannot load the local time zone: {why}; name a zone in {CRON_TZ}")))?;
+        .map_err(|why| config(format!("cannot load the local time zone: {why}; {NAME_A_ZONE}")))?;
     let Some(rules) = TimeZone::try_system().ok().filter(|rules| !rules.is_unknown()) else {
         if variable.is_none() && is_utc_without_file() {
             return Ok(Zone { name: "UTC".into(), rules: TimeZone::UTC });
@@ -67,7 +69,7 @@ fn local() -> Result<Zone, ExitError> {
         let remedy = if tz::db().is_definitively_empty() {
             format!("{INSTALL}, or set {CRON_TZ}=UTC")
         } else {
-            format!("name a zone in {CRON_TZ}")
+            NAME_A_ZONE.into()
         };
         return Err(config(format!("cannot load the local time zone from {source}; {remedy}")));
     };

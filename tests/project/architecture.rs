@@ -244,7 +244,9 @@ fn the_files_of_the_loop_do_not_import_each_other_in_a_circle() {
             let first = rest.split(|c| !is_word(c)).next();
             list.or(first).unwrap_or_default().split(',').map(|name| name.trim().to_owned()).collect()
         };
-        let used: BTreeSet<String> = text.split("super::").skip(1).flat_map(names_after).collect();
+        // The unit tests of a file use that file by this name.
+        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        let used: BTreeSet<String> = code.split("super::").skip(1).flat_map(names_after).collect();
         files.insert(name.to_owned(), used);
     }
     files.remove("mod").expect("the folder has that file");

@@ -1,6 +1,6 @@
 //! The texts of the man pages, except for the options.
 
-use super::man_maintenance::{DISMISS, FORGET, PAUSE, PRUNE, RESUME, UNLOCK, WAIT};
+use super::man_maintenance::{DISMISS, FORGET, HOSTS, PAUSE, PRUNE, RESUME, UNLOCK, WAIT};
 use crate::exit::TABLE;
 
 /// The texts of one man page.
@@ -148,22 +148,6 @@ const JOBS: Page = Page {
     ],
     exit: &[("0", "always, unless the store fails")],
     examples: &[("How did the night go?", "dlock jobs")],
-};
-
-const HOSTS: Page = Page {
-    about: &[
-        "Lists each dlock cron whose crontab has the line DLOCK_HOSTS=GROUP NUMBER: its host, its version, its start, its last \
-         report, and a checksum of its jobs. A checksum that most hosts do not share is marked with 'differs'.",
-        "The state is running, broken (it cannot load its file), ending, late (it has missed a report) or silent (it has not \
-         reported for 15 minutes). A silent host does not count. With --json it prints one object with a list 'groups', whose \
-         field names never change.",
-    ],
-    exit: &[
-        ("0", "the groups were listed, whether or not they have enough hosts"),
-        ("1", "no host has reported for a GROUP"),
-        ("75", "with --forget, the group still has a host"),
-    ],
-    examples: &[("Has the edit reached all hosts?", "dlock hosts shop")],
 };
 
 const OVERDUE: Page = Page {
@@ -375,7 +359,6 @@ pub(super) const VERBS: [(&str, Page); 23] = [
     ("cron", CRON),
     ("status", STATUS),
     ("jobs", JOBS),
-    ("hosts", HOSTS),
     ("history", HISTORY),
     ("overdue", OVERDUE),
     ("unlock", UNLOCK),
@@ -385,6 +368,7 @@ pub(super) const VERBS: [(&str, Page); 23] = [
     ("dismiss", DISMISS),
     ("forget", FORGET),
     ("prune", PRUNE),
+    ("hosts", HOSTS),
     ("acquire", ACQUIRE),
     ("renew", RENEW),
     ("release", RELEASE),

@@ -114,3 +114,19 @@ pub(super) const PRUNE: Page = Page {
         ),
     ],
 };
+
+pub(super) const HOSTS: Page = Page {
+    about: &[
+        "Lists each dlock cron whose crontab has the line DLOCK_HOSTS=GROUP NUMBER: its host, its version, its start, its last \
+         report, and a checksum of its jobs. A checksum that most hosts do not share is marked with 'differs'.",
+        "The state is running, broken (it cannot load its file), ending, late (it has missed a report) or silent (it has not \
+         reported for 15 minutes). A silent host does not count. With --json it prints one object with a list 'groups', whose \
+         field names never change.",
+    ],
+    exit: &[
+        ("0", "the groups were listed, whether or not they have enough hosts"),
+        ("1", "no host has reported for a GROUP"),
+        ("75", "with --forget, the group still has a host"),
+    ],
+    examples: &[("Has the edit reached all hosts?", "dlock hosts shop")],
+};

@@ -222,6 +222,7 @@ fn every_json_output_has_a_schema() {
             "history-daily.json",
             "history-keys.json",
             "history.json",
+            "hosts.json",
             "jobs.json",
             "log.json",
             "overdue.json",

@@ -8,8 +8,9 @@ mod transcripts;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::jobs::crontab::{self, Loop};
 use crate::jobs::schedule::{has_zones, yearly};
-use crate::support::{DLOCK, Store, command, finish, has, skipped};
+use crate::support::{DLOCK, Store, command, finish, has, skipped, wait_for};
 
 /// A page of the manual.
 struct Page {
@@ -216,13 +217,17 @@ fn the_collector_crontab_line_replaces_its_file_only_as_a_whole() {
 fn the_alert_rules_use_existing_metrics() {
     let store = Store::new();
     store.run(&["run", "k", &yearly(), "--", "true"]).is(0, "", "");
+    crontab::write(&store, "DLOCK_HOSTS=shop 1\n# dlock: other\n0 3 1 1 * true\n");
+    let _running = Loop::of(&store, "loop", store.dlock(&["cron", "crontab"]).current_dir(store.dir.path()));
+    wait_for("the report", || !store.run(&["hosts"]).stdout.is_empty());
     let metrics = store.run(&["metrics"]).stdout;
     let rules = blocks("yaml").concat();
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let named: Vec<&str> = rules.split(|c| !word(c)).filter(|name| name.starts_with("dlock_")).collect();
     assert!(named.len() >= 2, "the manual has lost its rules");
     for name in named {
-        assert!(metrics.contains(&format!("\n{name}{{key=")), "there is no {name}");
+        let label = if name.starts_with("dlock_hosts") { "group" } else { "key" };
+        assert!(metrics.contains(&format!("\n{name}{{{label}=")), "there is no {name}");
     }
 }
 
