@@ -13,8 +13,10 @@ const QUIET: Duration = Duration::from_secs(24 * 3600);
 /// What a loop remembers of the attempts of other hosts. By default it has read no record.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Namesakes {
-    /// The programs of the line at the last read, and the fence of the record then.
-    known: Option<(u16, Fence)>,
+    /// The checksum of the line at the last read.
+    paths: Option<u16>,
+    /// The fence of the record then.
+    fence: Fence,
     warned_at: Option<Timestamp>,
 }
 
@@ -24,14 +26,17 @@ impl Namesakes {
     /// Only an attempt since the last read counts. An earlier one may have run this very line before an edit.
     pub(super) fn find<'a>(&mut self, line: &Line, job: JobState<'a>) -> Option<&'a str> {
         let own = line.info.details().paths?;
-        let (earlier, fence) = self.known.replace((own, job.record.fence))?;
-        if earlier != own || self.warned_at.is_some_and(|at| job.now.distance(at) < QUIET) {
+        let before = *self;
+        self.paths = Some(own);
+        self.fence = job.record.fence;
+        if before.paths != Some(own) || before.warned_at.is_some_and(|at| job.now.distance(at) < QUIET) {
             return None;
         }
         let running = job.running_attempt().map(|holder| (holder.fence, &holder.info));
         let ended = job.record.attempt.as_ref().map(|end| (end.fence, &end.info));
         let is_other = |info: &OwnerInfo| info.details().paths.is_some_and(|paths| paths != own);
-        let (_, other) = running.into_iter().chain(ended).find(|(began, info)| *began > fence && is_other(info))?;
+        let (_, other) =
+            running.into_iter().chain(ended).find(|(began, info)| *began > before.fence && is_other(info))?;
         self.warned_at = Some(job.now);
         Some(&other.host)
     }

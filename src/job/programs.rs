@@ -15,6 +15,8 @@ const WRAPPERS: [&str; 10] = ["chronic", "env", "exec", "ionice", "nice", "nohup
 /// The words in a script that the shell handles itself.
 const NO_PROGRAMS: [&str; 9] = ["cd", "echo", "exit", "export", "false", "printf", "read", "set", "true"];
 
+const QUOTES: [char; 2] = ['\'', '"'];
+
 /// Returns whether a run does no work. Users record a scheduled time as done with the program `true`.
 pub(crate) fn is_placeholder(run: &OwnerInfo) -> bool {
     run.program.as_deref() == Some("true")
@@ -28,9 +30,18 @@ pub(crate) fn checksum(program: &OsStr, arguments: &[OsString]) -> Option<u16> {
     checksum_of(&programs(&words))
 }
 
-/// Returns a checksum of the programs in a line of shell with their paths, and of its [`first_directory`].
+/// Returns a checksum of the programs in a line of shell with their paths, and of its [`directories`].
 pub(crate) fn checksum_with_paths(script: &str) -> Option<u16> {
-    checksum_of(&[Vec::from_iter(first_directory(script)), paths(&["sh", "-c", script])].concat())
+    let mut words: Vec<&str> = directories(script).collect();
+    words.extend(paths(&["sh", "-c", script]));
+    // Older versions have stored `flock` itself as the program, so only this checksum looks behind it.
+    for command in commands(script) {
+        let all: Vec<&str> = command.split_whitespace().map(|word| word.trim_matches(QUOTES)).collect();
+        let after_flock = all.iter().copied().skip_while(|word| file_name(word) != "flock").skip(1);
+        let is_option = |word: &&str| word.starts_with(|c: char| c == '-' || c.is_ascii_digit());
+        words.extend(paths(&after_flock.skip_while(is_option).skip(1).skip_while(is_option).collect::<Vec<_>>()));
+    }
+    checksum_of(&words)
 }
 
 /// Returns a checksum of these words, or `None` if there is none.
@@ -44,11 +55,14 @@ pub(crate) fn checksum_of(words: &[&str]) -> Option<u16> {
     Some(u16::from_be_bytes([high, low]))
 }
 
-/// Returns the directory of a `cd` at the start of a line of shell.
-pub(crate) fn first_directory(script: &str) -> Option<&str> {
-    let (program, operand) = commands(script).next()?.trim_start_matches(['(', '{', ' ']).split_once([' ', '\t'])?;
-    let directory = operand.trim().trim_matches(['\'', '"']);
-    (program == "cd").then(|| directory.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(directory))
+/// Returns the directory of each `cd` in a line of shell, also in the script of a further shell.
+pub(crate) fn directories(script: &str) -> impl Iterator<Item = &str> {
+    script.split([';', '&', '|', '\n']).filter_map(|command| {
+        let is_word = |at: usize| at == 0 || command[..at].ends_with([' ', '\t', '(', '\'', '"']);
+        let (at, _) = command.match_indices("cd ").find(|(at, _)| is_word(*at))?;
+        let directory = command[at + "cd ".len()..].trim().trim_matches(QUOTES);
+        Some(directory.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(directory))
+    })
 }
 
 /// Returns the names of the programs and scripts that a line of shell runs.
@@ -122,6 +136,11 @@ mod tests {
             ("cd /srv/shop && ./backup", "cd /srv/blog && ./backup", false),
             ("cd '/srv/my shop'; make", "cd '/srv/my blog'; make", false),
             ("(cd /srv/shop && make) >log", "(cd /srv/blog && make) >log", false),
+            ("/bin/bash -l -c 'cd /srv/shop && ./backup'", "/bin/bash -l -c 'cd /srv/blog && ./backup'", false),
+            (". ./profile; cd /srv/shop && make", ". ./profile; cd /srv/blog && make", false),
+            ("flock -w 5 a.lock /srv/shop/backup", "flock -w 5 a.lock /srv/blog/backup", false),
+            ("flock -n a.lock -c '/srv/shop/backup -v'", "flock -n a.lock -c '/srv/blog/backup -v'", false),
+            ("flock -n web1.lock backup web1", "flock -n web2.lock backup web2", true),
             ("nice php /srv/shop/artisan backup", "nice php /srv/blog/artisan backup", false),
             ("cd /srv/shop && ./backup --all >a.log", "cd \"/srv/shop/\" && ./backup --host web2", true),
         ] {

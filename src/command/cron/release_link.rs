@@ -50,5 +50,5 @@ impl ReleaseLink {
 
 fn leaves_directory(job: &Job) -> bool {
     let command = job.command[2].to_string_lossy();
-    programs::first_directory(&command).is_some_and(|directory| directory.starts_with(['/', '~', '$']))
+    programs::directories(&command).any(|directory| directory.starts_with(['/', '~', '$']))
 }
