@@ -50,6 +50,13 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         let marked = Pause { info: info.clone().of_unfinished_pause(true), ..pause.clone() };
         let listed = add_to_list(settings, &*store, &marked, end);
         let selected = select(reader, &pause.pattern).map_err(unfinished)?;
+        if wait.is_some() && !selected.has_used_key() {
+            let (pattern, place) = (&pause.pattern, store.describe());
+            log_warn!(
+                NothingToShow,
+                "no key '{pattern}' has had a run or a schedule in {place}; check the name and the store"
+            );
+        }
         let paused = listed.and(mark(settings, &*store, &selected, &pause, end));
         let paused = paused.and_then(|()| finish(settings, &*store, &selected, &pause, end));
         let paused = paused.map(|holds| all_hold &= holds);

@@ -281,6 +281,7 @@ fn the_wait_of_a_pause_ignores_its_own_run_and_fails_if_the_pause_ends() {
     let done = pause.finish();
     assert!(done.status.code() == Some(1) && done.stderr.contains("has ended during the wait"), "{done:#?}");
     store.run(&["pause", "k", "--for", "1m", "--wait", "1h"]).says(0, &["make '--for' longer than '--wait'"]);
+    store.run(&["pause", "K*", "--for", "1m", "--wait", "1m"]).says(0, &["no key 'K*' has had a run"]);
     store.run(&["pause", "typo", "--for", "1m", "--wait", "soon"]).says(64, &["--wait"]);
     store.run(&["run", "-n", "typo", "--", "true"]).is(0, "", "");
 }

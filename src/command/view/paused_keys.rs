@@ -33,6 +33,14 @@ pub(in crate::command) struct KeyState {
     pub(in crate::command) pauses: Vec<(LeaseId, String)>,
 }
 
+impl Selected {
+    /// Returns whether one of the keys may have been held, or is needed by a job.
+    pub(in crate::command) fn has_used_key(&self) -> bool {
+        let is_unused = |state: &KeyState| !state.was_held && state.concern.is_none();
+        self.unseen.is_some() || !self.keys.iter().all(|(_, state)| state.as_ref().is_ok_and(is_unused))
+    }
+}
+
 /// Reads the keys with a record that the pattern describes. A pattern without `*` is always a key itself.
 ///
 /// # Errors
