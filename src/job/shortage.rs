@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hosts::{HostEntry, HostGroup};
 use super::{JobState, Sent};
-use crate::model::{Record, Timestamp};
+use crate::model::{Key, Record, Timestamp};
 
 /// How long the group may have too few hosts.
 pub(crate) const SHORTAGE_GRACE: Duration = Duration::from_secs(20 * 60);
@@ -17,7 +17,7 @@ pub(crate) const SHORTAGE_GRACE: Duration = Duration::from_secs(20 * 60);
 /// After an outage, the other loops also get that long for their reports.
 const CONFIRMATION: Duration = Duration::from_secs(60);
 
-/// What a loop remembers of its group. The alarm commands of its file are numbered, and each has its own messages.
+/// What a loop remembers of its group. Each alarm command has its own messages, by the key of its lock.
 #[derive(Clone, Default)]
 pub(crate) struct Shortage {
     /// The last count, unless the store has failed since.
@@ -27,7 +27,19 @@ pub(crate) struct Shortage {
     lasted: Duration,
     /// Since when there have been enough hosts that are not ending.
     complete_since: Option<Timestamp>,
-    sent: BTreeMap<usize, Sent>,
+    trend: Trend,
+    sent: BTreeMap<Key, Sent>,
+}
+
+/// The number of hosts over time. A restart or a rollout changes it only for a moment.
+#[derive(Clone, Copy, Default)]
+struct Trend {
+    present: usize,
+    since: Timestamp,
+    /// The last number that has lasted for a whole grace.
+    lasting: usize,
+    /// When the last such number began that was lower than the one before.
+    dropped_at: Timestamp,
 }
 
 /// What one report of a loop has found.
@@ -36,12 +48,11 @@ pub(crate) struct Headcount {
     now: Timestamp,
     /// Whether the loop still had its entry. If not, the entries of the other loops may be gone for the same reason.
     had_entry: bool,
+    hosts: usize,
     is_short: bool,
     is_complete: bool,
     /// The last moment since the count before at which there may have been enough hosts.
     was_enough_at: Option<Timestamp>,
-    /// When the last host has fallen silent.
-    last_silence: Timestamp,
 }
 
 /// What a loop has to send about its group, after the `previous` messages.
@@ -67,10 +78,10 @@ impl Shortage {
         Headcount {
             now: group.now,
             had_entry,
+            hosts: group.hosts().len(),
             is_short: group.is_short(),
             is_complete: staying.len() >= group.minimum,
             was_enough_at: ends.iter().copied().max().filter(|_| group.hosts().len() + ends.len() >= group.minimum),
-            last_silence: group.silent().map(HostEntry::end).max().unwrap_or_default(),
         }
     }
 
@@ -79,26 +90,38 @@ impl Shortage {
         self.last = None;
     }
 
+    /// Takes the count of a report.
     pub(crate) fn learn(&mut self, count: Headcount) {
-        let Headcount { now, had_entry, is_short, is_complete, was_enough_at, .. } = count;
-        if !is_short || !had_entry || was_enough_at.is_some() {
-            self.lasted = Duration::ZERO;
-        }
-        if let Some(last) = self.last.filter(|_| is_short && had_entry) {
-            // Without the end of an entry, a new shortage comes from an edit of the minimum.
-            self.lasted += now.since(was_enough_at.unwrap_or(if last.is_short { last.now } else { now }));
-        }
+        let now = count.now;
+        self.lasted = self.lasted_at(count);
+        self.trend.note(count.hosts, now);
         // The clock may have been set back.
-        self.complete_since = is_complete.then(|| self.complete_since.unwrap_or(now).min(now));
-        (self.last, self.last_time) = (Some(count), now);
+        self.complete_since = count.is_complete.then(|| self.complete_since.unwrap_or(now).min(now));
+        self.last = Some(count);
+        self.last_time = now;
     }
 
-    /// Returns the message for an alarm command after a count. The store has the marks `stored` for that command.
-    pub(crate) fn message(&mut self, command: usize, stored: Sent) -> Option<HostsMessage> {
-        let Headcount { now, last_silence, .. } = self.last?;
-        self.note_sent(command, stored, now);
-        let previous = self.known(command);
-        let has_news = !previous.is_open() || last_silence > previous.at;
+    /// Returns for how long there have been too few hosts at a new `count`.
+    fn lasted_at(&self, count: Headcount) -> Duration {
+        if !count.is_short || !count.had_entry {
+            return Duration::ZERO;
+        }
+        match (self.last, count.was_enough_at) {
+            (Some(_), Some(at)) => count.now.since(at),
+            (Some(last), None) if last.is_short => self.lasted + count.now.since(last.now),
+            // No entry has ended, so an edit has raised the minimum.
+            (Some(_), None) => Duration::ZERO,
+            // The store has failed since the last count, so the time between them is left out.
+            (None, was_enough_at) => was_enough_at.map_or(self.lasted, |_| Duration::ZERO),
+        }
+    }
+
+    /// Returns the message for the alarm command with this `lock` after a count. The store has the marks `stored` for it.
+    pub(crate) fn message(&mut self, lock: &Key, stored: Sent) -> Option<HostsMessage> {
+        let now = self.last?.now;
+        self.note_sent(lock, stored, now);
+        let previous = self.known(lock);
+        let has_news = !previous.is_open() || self.trend.dropped_at > previous.at;
         let kind = if self.lasted >= SHORTAGE_GRACE && now >= previous.next_alarm(has_news) {
             if has_news { HostsMessageKind::Alarm } else { HostsMessageKind::Reminder }
         } else if previous.is_open() && now.since(self.complete_since?) >= CONFIRMATION {
@@ -121,18 +144,32 @@ impl Shortage {
     }
 
     /// Returns the messages for an alarm command that the loop has sent or seen. The store may have lost their marks.
-    pub(crate) fn known(&self, command: usize) -> Sent {
-        self.sent.get(&command).copied().unwrap_or_default()
+    pub(crate) fn known(&self, lock: &Key) -> Sent {
+        self.sent.get(lock).copied().unwrap_or_default()
     }
 
     /// Remembers the messages for an alarm command.
-    pub(crate) fn note_sent(&mut self, command: usize, sent: Sent, now: Timestamp) {
-        self.sent.insert(command, self.known(command).merge(sent, now));
+    pub(crate) fn note_sent(&mut self, lock: &Key, sent: Sent, now: Timestamp) {
+        self.sent.insert(lock.clone(), self.known(lock).merge(sent, now));
     }
 
     /// Returns the messages that the marks of a `record` tell of.
     pub(crate) fn stored(record: &Record, now: Timestamp) -> Sent {
         Sent::of(JobState::of(record, now))
+    }
+}
+
+impl Trend {
+    fn note(&mut self, hosts: usize, now: Timestamp) {
+        if hosts != self.present || now < self.since {
+            self.present = hosts;
+            self.since = now;
+        } else if now.since(self.since) >= SHORTAGE_GRACE {
+            if hosts < self.lasting {
+                self.dropped_at = self.since;
+            }
+            self.lasting = hosts;
+        }
     }
 }
 

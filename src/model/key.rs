@@ -101,7 +101,7 @@ impl Key {
         Self(format!("{HOSTS_PREFIX}{}", crc32fast::hash(group.0.as_bytes())))
     }
 
-    /// Returns whether this is the key of a group of hosts. Its leases never end, but exclude no client.
+    /// Returns whether this is the key of a group of hosts. Such a key is always held, but its leases exclude no client.
     pub(crate) fn is_of_hosts(&self) -> bool {
         self.0.strip_prefix(HOSTS_PREFIX).is_some_and(|rest| rest.parse::<u32>().is_ok())
     }

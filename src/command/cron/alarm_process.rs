@@ -13,7 +13,6 @@ use super::alarm_text::{Sender, Text};
 use super::hosts_text;
 use super::jobs::{Job, Jobs};
 use super::notification::{HostsNotice, Notification, Subject};
-use super::report_process::key_of_alarm;
 use super::{fork, records};
 use crate::codes::log_error;
 use crate::command::lease::acquire::{effective_ttl, hidden_request, new_id};
@@ -133,7 +132,7 @@ impl<'a> Sending<'a> {
         let store = &*records::open_again(settings)?;
         let lock = match &self.notification.subject {
             Subject::Group(_) => self.lock_of_group(),
-            Subject::Hosts(notice) => key_of_alarm(&notice.group, notice.command),
+            Subject::Hosts(notice) => notice.lock.clone(),
             _ => Key::of_alarm(self.job.key.as_str().as_bytes()),
         };
         let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
@@ -190,8 +189,8 @@ impl<'a> Sending<'a> {
 
     /// Sends a message about the hosts if their group still calls for it, and notes it in the record of its lock.
     fn send_about_hosts(&mut self, store: &dyn Store, notice: &HostsNotice) -> Result<Delivery, StoreError> {
-        let HostsNotice { group, command, message } = notice;
-        let keys = [Key::of_hosts(group), key_of_alarm(group, *command)];
+        let HostsNotice { group, lock, message } = notice;
+        let keys = [Key::of_hosts(group), lock.clone()];
         let (mut records, clocks) = retry(&self.jobs.settings, store, || records::read(store, &keys))?;
         let now = clocks.store;
         let sent = records.remove(1).map(|record| Shortage::stored(&record, now)).unwrap_or_default();
@@ -200,7 +199,7 @@ impl<'a> Sending<'a> {
         };
         let delivery = self.run(hosts_text::of(&group, message.kind), Review { at: Some(now), ..Review::default() });
         if matches!(delivery, Delivery::Sent { .. }) {
-            self.note(store, &[(keys[1].clone(), message.sent(now))]);
+            self.note(store, &[(lock.clone(), message.sent(now))]);
         }
         Ok(delivery)
     }

@@ -30,7 +30,7 @@ impl HostsLine {
         };
         let Some((group, minimum)) = found else {
             let message = format!(
-                "dlock ignores this line, and tells of no missing host; write only a name and a number of at least 1, as in \
+                "dlock ignores this line, so no alarm comes for a missing host; write only a name and a number of at least 1, as in \
                  '{HOSTS}=shop 3'"
             );
             warnings.push(Remark::new(last.line, message));

@@ -1,5 +1,7 @@
 //! Writes the text of an alarm or a recovery about a group of hosts.
 
+use std::cmp::Reverse;
+
 use super::alarm_text::Text;
 use super::variables::HOSTS;
 use crate::command::view::host_groups::headcount;
@@ -18,10 +20,12 @@ pub(super) fn of(group: &HostGroup, kind: HostsMessageKind) -> Text {
     }
     let span = messages::span(SHORTAGE_GRACE);
     let mut lines = vec![format!("'{name}' has had too few hosts for at least {span}: {}.", headcount(group)), live];
-    // The history also has the hosts that rollouts have replaced.
-    let mut gone = Vec::from_iter(&group.gone);
-    gone.sort_by_key(|entry| (entry.state != HostState::Silent, std::cmp::Reverse(entry.last_report)));
-    gone.truncate(group.minimum.saturating_sub(hosts.len()).max(group.silent().count()));
+    // The history also has the hosts that rollouts have replaced, so only the last ones to leave are of interest.
+    let mut ended: Vec<_> = group.gone.iter().filter(|entry| entry.state == HostState::Ended).collect();
+    ended.sort_by_key(|entry| Reverse(entry.last_report));
+    ended.truncate(group.minimum.saturating_sub(hosts.len()));
+    let mut gone: Vec<_> = group.silent().chain(ended).collect();
+    gone.sort_by_key(|entry| Reverse(entry.last_report));
     for entry in gone {
         let (host, at) = (&entry.info.host, messages::local_time(entry.last_report));
         lines.push(match entry.state {

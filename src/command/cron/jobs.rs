@@ -338,12 +338,6 @@ impl Jobs {
         groups.into_values().collect()
     }
 
-    /// Returns the names of the jobs for each alarm command, in the order of the file.
-    pub(super) fn by_alarm_command(&self) -> Vec<Vec<Key>> {
-        let mut groups = by_notifier(self.all.iter(), false);
-        self.all.iter().filter_map(|job| groups.remove(job.notifier(false)?)).collect()
-    }
-
     /// Returns the number of the line that sets the variable with this `name` for a job.
     pub(super) fn line_of(&self, name: &str, job: &Job) -> Option<usize> {
         Some(self.variables.iter().rfind(|variable| variable.name == name && variable.line < job.number)?.line)

@@ -32,11 +32,11 @@ pub(super) enum Subject {
     Test,
 }
 
-/// A message about a group of hosts, for the alarm command with this number in the file.
+/// A message about a group of hosts, for the alarm command with this lock.
 #[derive(Clone)]
 pub(super) struct HostsNotice {
     pub(super) group: Key,
-    pub(super) command: usize,
+    pub(super) lock: Key,
     pub(super) message: HostsMessage,
 }
 

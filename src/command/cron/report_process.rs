@@ -3,12 +3,13 @@
 //! It finds the loop's entries in the record. So it also mends what an earlier process has left half done.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::io;
 
 use serde::{Deserialize, Serialize};
 
 use super::fork::{self, Parent};
-use super::jobs::Jobs;
+use super::jobs::{Jobs, by_notifier};
 use super::outage::Trouble;
 use super::records;
 use crate::command::lease::acquire::{hidden_request, new_id};
@@ -40,8 +41,8 @@ pub(super) struct Task<'a> {
 pub(super) struct Census {
     pub(super) count: Headcount,
     pub(super) now: Timestamp,
-    /// The stored messages for each alarm command that has any.
-    pub(super) sent: BTreeMap<usize, Sent>,
+    /// The stored messages for each lock of an alarm command that has any.
+    pub(super) sent: BTreeMap<Key, Sent>,
 }
 
 /// The only message of the process.
@@ -69,9 +70,16 @@ pub(super) fn start(task: Task) -> io::Result<fork::Child> {
     })
 }
 
-/// Returns the lock for the alarms about a `group` that go to the alarm command with this number. Its record has their marks.
-pub(super) fn key_of_alarm(group: &Key, command: usize) -> Key {
-    Key::of_alarm(format!("{group}\n{command}").as_bytes())
+/// Returns the jobs of each alarm command, by its lock for the alarms about a `group`. The record of that lock has their marks.
+pub(super) fn audiences(jobs: &Jobs, group: &Key) -> BTreeMap<Key, Vec<Key>> {
+    let commands = by_notifier(jobs.all.iter(), false);
+    // The only command needs no name. So it may be edited, and differ from host to host.
+    let is_single = commands.len() == 1;
+    let lock = |command: &OsStr| {
+        let name = if is_single { &[] } else { command.as_encoded_bytes() };
+        Key::of_alarm(&[group.as_str().as_bytes(), b"\n", name].concat())
+    };
+    commands.into_iter().map(|(command, keys)| (lock(command), keys)).collect()
 }
 
 impl Reporting<'_> {
@@ -134,21 +142,20 @@ impl Reporting<'_> {
     }
 
     /// Returns the stored messages for each alarm command, and stores those that only the loop knows.
-    fn exchange_marks(&self, group: &Key) -> Result<BTreeMap<usize, Sent>, ExitError> {
-        let commands = 0..self.task.jobs.by_alarm_command().len();
-        let keys: Vec<Key> = commands.map(|command| key_of_alarm(group, command)).collect();
+    fn exchange_marks(&self, group: &Key) -> Result<BTreeMap<Key, Sent>, ExitError> {
+        let keys: Vec<Key> = audiences(self.task.jobs, group).into_keys().collect();
         let mut all = BTreeMap::new();
         if keys.is_empty() {
             return Ok(all);
         }
         let (records, clocks) = self.retry(|| records::read(self.store, &keys))?;
         // Without its marks, an alarm may come twice. That does less harm than none.
-        for (command, record) in records.iter().enumerate().filter_map(|(at, it)| Some((at, it.as_ref().ok()?))) {
-            for mark in self.task.shortage.known(command).marks().filter(|mark| !record.has_reached(mark)) {
+        for record in records.iter().flatten() {
+            for mark in self.task.shortage.known(&record.key).marks().filter(|mark| !record.has_reached(mark)) {
                 let _ = self.store.note_job(&record.key, &JobNote::Mark(mark), REQUEST_TIMEOUT);
             }
             if !record.marks.is_empty() {
-                all.insert(command, Shortage::stored(record, clocks.store));
+                all.insert(record.key.clone(), Shortage::stored(record, clocks.store));
             }
         }
         Ok(all)

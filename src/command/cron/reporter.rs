@@ -106,7 +106,9 @@ impl Reporter {
             return Some(deadline);
         }
         self.process.iter_mut().for_each(|(process, _)| process.kill());
-        for group in self.joined.iter().filter(|_| !self.has_logged) {
+        if let Some(group) = self.joined.first()
+            && !self.has_logged
+        {
             log_warn!(
                 NotReported,
                 "cannot remove this host from '{group}' in time; 'dlock hosts' may show it as silent"
@@ -141,7 +143,8 @@ impl Reporter {
     pub(super) fn listen(&mut self, jobs: &Jobs) -> Vec<Notification> {
         match self.answer() {
             Some(Ok(census)) => {
-                (self.failing_since, self.has_logged) = (None, false);
+                self.failing_since = None;
+                self.has_logged = false;
                 self.joined.retain(|group| self.report.as_ref().is_some_and(|report| report.group == *group));
                 return census.map(|census| self.learn(jobs, &census)).unwrap_or_default();
             }
@@ -162,10 +165,10 @@ impl Reporter {
         self.shortage.learn(*count);
         let mut notifications = Vec::new();
         let Some(group) = self.joined.first() else { return notifications };
-        for (command, keys) in jobs.by_alarm_command().into_iter().enumerate() {
-            let stored = sent.get(&command).copied().unwrap_or_default();
-            let Some(message) = self.shortage.message(command, stored) else { continue };
-            let subject = Subject::Hosts(HostsNotice { group: group.clone(), command, message });
+        for (lock, keys) in report_process::audiences(jobs, group) {
+            let stored = sent.get(&lock).copied().unwrap_or_default();
+            let Some(message) = self.shortage.message(&lock, stored) else { continue };
+            let subject = Subject::Hosts(HostsNotice { group: group.clone(), lock: lock.clone(), message });
             let is_recovery = message.kind == HostsMessageKind::Recovery;
             // The process writes the text, from the hosts that it finds.
             let notification = Notification { subject, is_recovery, keys, text: Text::default() };
@@ -173,7 +176,7 @@ impl Reporter {
                 notifications.push(notification);
             } else {
                 // The alarm ends without a recovery command, too. The next report stores that.
-                self.shortage.note_sent(command, message.sent(*now), *now);
+                self.shortage.note_sent(&lock, message.sent(*now), *now);
             }
         }
         if let Some(span) = self.shortage.next_change() {
@@ -207,9 +210,9 @@ impl Reporter {
     }
 
     /// Remembers a message that this loop has sent `at` a moment of the store.
-    pub(super) fn note_sent(&mut self, HostsNotice { group, command, message }: &HostsNotice, at: Timestamp) {
+    pub(super) fn note_sent(&mut self, HostsNotice { group, lock, message }: &HostsNotice, at: Timestamp) {
         if self.report.as_ref().is_some_and(|report| report.group == *group) {
-            self.shortage.note_sent(*command, message.sent(at), at);
+            self.shortage.note_sent(lock, message.sent(at), at);
         }
     }
 }

@@ -179,3 +179,24 @@ fn each_alarm_command_gets_the_alarm_and_a_later_shortage_is_no_reminder() {
         assert!(all.iter().all(|alarm| !alarm.contains("reminder")), "{all:#?}");
     });
 }
+
+#[test(quick(redis))]
+fn a_further_host_that_stops_gives_a_further_alarm_with_its_name() {
+    on_server(|store, _| {
+        let group = Group::new(store, &format!("DLOCK_HOSTS=shop 3\n{ALARM}"));
+        let [one, two, three] = ["web1", "web2", "web3"].map(|host| group.start(host));
+        three.signal(SIGKILL);
+        group.pass(40, &[&one, &two]);
+        await_alarm(store, 1);
+        // A short restart is no news, and neither is an edit of the command.
+        two.stop();
+        group.pass(10, &[&one]);
+        group.write(&format!("DLOCK_HOSTS=shop 3\n{}", ALARM.replace("=text", "=true; text")));
+        let two = group.start("web2");
+        group.pass(60, &[&one, &two]);
+        await_alarm(store, 1);
+        two.stop();
+        group.pass(25, &[&one]);
+        assert_has(&await_alarm(store, 2), &[": 1 of 3 hosts.", "web2 has left the group at ", "web3 has been silent"]);
+    });
+}
