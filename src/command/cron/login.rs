@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use super::jobs::Jobs;
 use super::outage::Backoff;
 use crate::config::settings::Settings;
 use crate::model::HostTime;
@@ -10,6 +11,9 @@ use crate::user_file;
 
 /// The first delay, and the longest one.
 const DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(32 * 60)];
+
+/// The longest delay with `DLOCK_HOSTS`. After a repair, all hosts must be back before the first one misses the others.
+const LONGEST_IN_GROUP: Duration = Duration::from_secs(16 * 60);
 
 /// The delays since the store has last accepted the login. By default there is none.
 #[derive(Default)]
@@ -28,10 +32,10 @@ impl Login {
     }
 
     /// Notes a refusal. `is_idle` tells that no job has needed the store.
-    pub(super) fn refuse(&mut self, is_idle: bool, settings: &Settings, now: HostTime) {
+    pub(super) fn refuse(&mut self, is_idle: bool, jobs: &Jobs, now: HostTime) {
         let backoff = if is_idle { &mut self.idle } else { &mut self.all };
-        backoff.double(DELAYS, now);
-        self.refused_text = self.refused_text.take().or_else(|| text_of_url_file(settings));
+        backoff.double(if jobs.hosts.is_some() { [DELAYS[0], LONGEST_IN_GROUP] } else { DELAYS }, now);
+        self.refused_text = self.refused_text.take().or_else(|| text_of_url_file(&jobs.settings));
     }
 
     /// Returns whether `DLOCK_STORE_FILE` has got a new text since the first refusal.

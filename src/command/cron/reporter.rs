@@ -33,8 +33,6 @@ const TIME_TO_LEAVE: Duration = Duration::from_secs(2);
 pub(super) struct Condition {
     pub(super) is_broken: bool,
     pub(super) is_ending: bool,
-    /// Whether the login is not known or about to be refused. A server may lock an account after a few refusals.
-    pub(super) may_log_in: bool,
 }
 
 pub(super) struct Reporter {
@@ -78,7 +76,7 @@ impl Reporter {
     }
 
     /// Starts a report if it is time for one, or if its text has changed.
-    pub(super) fn report(&mut self, jobs: &Jobs, Condition { is_broken, is_ending, may_log_in }: Condition) {
+    pub(super) fn report(&mut self, jobs: &Jobs, Condition { is_broken, is_ending }: Condition) {
         let report = jobs.hosts.as_ref().map(|line| HostReport {
             group: line.group.clone(),
             minimum: line.minimum,
@@ -91,7 +89,7 @@ impl Reporter {
         let now = host_time();
         // A clock that is set back must not delay the report.
         let is_due = !self.joined.is_empty() && !(self.began..self.next).contains(&now);
-        if may_log_in && (is_due || report != self.report) {
+        if is_due || report != self.report {
             self.start(jobs, report);
         }
     }
@@ -188,7 +186,7 @@ impl Reporter {
     /// Logs the first refusal. An outage is logged only once it has cost the entry, because the probes tell of it.
     fn fail(&mut self, trouble: &Trouble) {
         let now = host_time();
-        self.interrupt();
+        self.shortage.interrupt();
         let is_passing = trouble.kind.is(Code::Unreachable) || trouble.kind.is(Code::Os);
         if is_passing {
             self.next = self.next.min(now.after(RETRY));
@@ -204,9 +202,11 @@ impl Reporter {
         }
     }
 
-    /// Notes that the loop cannot use the store now.
-    pub(super) const fn interrupt(&mut self) {
-        self.shortage.interrupt();
+    /// Notes that the loop does not report, because the store has refused its last login.
+    pub(super) fn note_refused_login(&mut self, jobs: &Jobs) {
+        if jobs.hosts.is_some() {
+            self.fail(&Trouble::new(Code::Refused, "the store has refused the login".into()));
+        }
     }
 
     /// Remembers a message that this loop has sent `at` a moment of the store.

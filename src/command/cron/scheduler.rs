@@ -154,15 +154,14 @@ impl Scheduler<'_> {
         [next_start, next_look, Some(self.watch.next_read()), Some(latest)].into_iter().flatten().min()
     }
 
-    /// Tells the store that this host is alive. The first probe tries the login before that.
+    /// Tells the store that this host is alive. Only the probes try a login that may be refused.
     fn report(&mut self) {
-        let may_log_in = !self.login.was_refused() && (self.was_connected || !self.probes.is_reading());
-        if !may_log_in {
-            self.reporter.interrupt();
+        if self.login.was_refused() {
+            self.reporter.note_refused_login(&self.jobs);
+        } else if self.was_connected || !self.probes.is_reading() {
+            let condition = Condition { is_broken: self.alarms.is_file_broken(), is_ending: self.ending.is_some() };
+            self.reporter.report(&self.jobs, condition);
         }
-        let condition =
-            Condition { is_broken: self.alarms.is_file_broken(), is_ending: self.ending.is_some(), may_log_in };
-        self.reporter.report(&self.jobs, condition);
     }
 
     /// Starts a probe for the jobs that need a look or a poll. Returns when the next look is due.
@@ -335,7 +334,7 @@ impl Scheduler<'_> {
         let awaited = |key: &Key| self.states.get(key)?.awaited;
         if trouble.kind.is(Code::Refused) {
             let is_idle = keys.iter().all(|key| awaited(key) != Some(Awaited::Look));
-            self.login.refuse(is_idle, &self.jobs.settings, host_time());
+            self.login.refuse(is_idle, &self.jobs, host_time());
         }
         for key in keys.iter().filter(|key| awaited(key).is_some()).collect::<Vec<_>>() {
             self.fail_look(key, trouble);

@@ -200,3 +200,31 @@ fn a_further_host_that_stops_gives_a_further_alarm_with_its_name() {
         assert_has(&await_alarm(store, 2), &[": 1 of 3 hosts.", "web2 has left the group at ", "web3 has been silent"]);
     });
 }
+
+#[test(quick(redis))]
+fn a_refused_login_is_logged_and_its_repair_gives_no_alarm() {
+    on_server(|store, server| {
+        let allow = |switch| server.ask(&["ACL", "SETUSER", "app", switch, ">pw", "~*", "&*", "+@all"]);
+        allow("on");
+        let url = server.url().replace("//", "//app:pw@");
+        let group = Group::new(store, &format!("DLOCK_STORE={url}\nDLOCK_HOSTS=shop 2\n{ALARM}"));
+        let [one, two] = ["web1", "web2"].map(|host| group.start(host));
+        allow("off");
+        // Each step ends a delay, so the last delay is the longest one.
+        let refusals = || super::outage::statistic(server, "errorstat_WRONGPASS");
+        for _ in 0..7 {
+            let before = refusals();
+            group.jump(35);
+            wait_for("the logins", || refusals() >= before + 2);
+            await_rest(&[&one, &two]);
+        }
+        allow("on");
+        one.signal(SIGHUP);
+        one.await_count("loaded", 2);
+        group.pass(15, &[&one]);
+        group.jump(2);
+        group.await_reports(&[&two]);
+        group.pass(10, &[&one, &two]);
+        assert_eq!((alarms(store).len(), two.count("cannot report this host")), (0, 1));
+    });
+}

@@ -28,7 +28,7 @@ fn on_own_server(test: fn(&Store)) {
 }
 
 /// Returns a number that `INFO` shows.
-fn statistic(server: &Server, name: &str) -> u64 {
+pub(super) fn statistic(server: &Server, name: &str) -> u64 {
     let info: String = server.try_ask(&["INFO", "everything"]).expect("it answers");
     let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     value.map_or(0, |value| value.trim_start_matches("count=").parse().expect("a number"))
