@@ -6,6 +6,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use super::file::CrontabFile;
+use super::hosts_line::HostsLine;
 use super::jobs::{self, Job, Jobs};
 use super::outage::about_record;
 use super::records;
@@ -70,10 +71,18 @@ pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitS
         Ok(_) if !errors.is_empty() => {}
         Ok(table) => {
             let store = output::escape(&output::redact(&jobs.settings.store.value.identity()));
-            print(&format!("store: {store}\n{}", table.render(Terminal::of(Stream::Stdout))))?;
+            print(&format!("store: {store}\n{}{}", describe_hosts(&jobs), table.render(Terminal::of(Stream::Stdout))))?;
         }
     }
     Ok(codes.first().map_or(ExitStatus::OK, |code| (*code).into()))
+}
+
+/// Returns the line about `DLOCK_HOSTS`, or an empty text if the file has no group.
+fn describe_hosts(jobs: &Jobs) -> String {
+    let Some(HostsLine { group, minimum, checksum }) = &jobs.hosts else { return String::new() };
+    let has_alarm = jobs.all.iter().any(|job| job.alarm.is_some());
+    let hint = if has_alarm { String::new() } else { format!("; without {ALARM}, a missing host gives no alarm") };
+    output::escape(&format!("hosts: at least {minimum} in '{group}', with the checksum {checksum:04x}{hint}")) + "\n"
 }
 
 /// Reads the records of the jobs, and returns their table.

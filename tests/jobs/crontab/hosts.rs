@@ -127,6 +127,8 @@ fn an_invalid_line_gets_a_warning_and_stops_no_job() {
         done.says(0, &["crontab:1: dlock ignores this line", "'DLOCK_HOSTS=shop 3'"]);
     }
     check(&store, &format!("DLOCK_HOST=shop 3\n{job}"), &["--dry-run"]).says(0, &["did you mean DLOCK_HOSTS?"]);
+    let valid = check(&store, &format!("DLOCK_HOSTS=shop 3\n{job}"), &["--dry-run"]).stdout;
+    assert_has(&valid, &["\nhosts: at least 3 in 'shop'", "without DLOCK_ALARM, a missing host gives no alarm\n"]);
     let twice = format!("DLOCK_HOSTS=shop 3\n{job}DLOCK_HOSTS=\n");
     check(&store, &twice, &["--dry-run"]).says(0, &["crontab:1: ", "only line 4 counts"]);
 }
