@@ -84,10 +84,6 @@ impl Parent {
         channel::receive(&self.0).ok().flatten().map(|(message, _)| message)
     }
 
-    pub(super) fn has_message(&self) -> bool {
-        channel::is_ready(&self.0)
-    }
-
     /// Lets the kernel kill this process if the loop dies. If that fails, the process only ends later.
     pub(super) fn share_fate() {
         let _ = prctl::set_pdeathsig(Signal::SIGKILL);

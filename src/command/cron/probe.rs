@@ -1,7 +1,7 @@
 //! A child of the loop that looks at the records of several jobs. It is the first one to log in to a store that may refuse that.
 //!
-//! The child is a fork, so it has the jobs and their agendas. A job that is due gets its answer only when the loop is ready to
-//! start it, from a second read. The probe ends after its last answer, and with it all connections.
+//! The child is a fork, so it has the jobs and their agendas. After its look, it stays to read the record of each due job again,
+//! just before the loop starts that job. Then it ends, and with it all connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{io, thread};
@@ -77,11 +77,14 @@ pub(super) struct Found {
 pub(super) enum Answer {
     /// The store has accepted the login, and answers.
     Connected,
-    /// The job would get a run, by this moment at the latest. Its answer follows after [`Request::ReadAgain`].
-    Due(Key, HostTime),
     Found(Box<Found>),
     /// The record of this job cannot be read or written.
     Failed(Key, Trouble),
+    /// Whether the job would still get a run. This follows [`Request::ReadAgain`].
+    StillDue {
+        key: Key,
+        asks: bool,
+    },
     /// The probe has read all records once, or has given up. A trouble holds for all jobs that have had no message.
     Finished(Option<Trouble>),
 }
@@ -118,7 +121,7 @@ pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::
         };
         let reading = Reading { jobs, store: &*store, parent };
         // A write that gets no answer must not delay the jobs that are due.
-        thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, || reading.serve(questions)) {
+        thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, || reading.read_again(questions)) {
             Ok(_) => finish(reading.look(questions, health, level)),
             Err(error) => finish(Err(ExitError::os("cannot start a thread", &error))),
         });
@@ -139,16 +142,18 @@ impl<'a> Reading<'a> {
         }
         let mut postponed = Vec::new();
         for part in questions.chunks(KEYS_AT_ONCE) {
-            let part: Vec<&Question> = part.iter().collect();
-            let read = || read(store, &keys_of(&part));
+            let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
+            let read = || read(store, &keys);
             let (records, clocks) = if health.is_outage { read()? } else { retry(&jobs.settings, store, read)? };
             log::set_max_level(level);
             parent.send(&Answer::Connected);
-            for inspection in self.inspect(&part, records, clocks) {
-                match inspection.ask_by() {
-                    _ if !inspection.is_urgent() => postponed.push(inspection),
-                    Some(moment) => parent.send(&Answer::Due(inspection.question.job.key.clone(), moment)),
-                    None => parent.send(&inspection.conclude()),
+            let paused = paused_keys(store, part, &records, clocks);
+            for (question, record) in part.iter().zip(records) {
+                let key = &question.job.key;
+                match record.map(|record| Inspection::of(question, record, clocks, &paused, store, jobs)) {
+                    Ok(inspection) if inspection.is_urgent() => parent.send(&inspection.conclude()),
+                    Ok(inspection) => postponed.push(inspection),
+                    Err(error) => parent.send(&Answer::Failed(key.clone(), Trouble::of_record(key, error))),
                 }
             }
         }
@@ -156,55 +161,20 @@ impl<'a> Reading<'a> {
         Ok(())
     }
 
-    /// Answers for the jobs that the loop is ready to start, until it ends the probe. Another host may have started them meanwhile.
-    fn serve(self, questions: &'a [Question]) {
-        let mut keys = BTreeSet::new();
-        while let Some(Request::ReadAgain(more)) = self.parent.receive() {
-            keys.extend(more);
-            if !self.parent.has_message() {
-                let wanted: Vec<&Question> = questions.iter().filter(|it| keys.remove(&it.job.key)).collect();
-                wanted.chunks(KEYS_AT_ONCE).for_each(|part| self.read_again(part));
+    /// Reads the jobs that the loop is about to start, until it ends the probe. Another host may have started them meanwhile.
+    ///
+    /// This only saves runs. So a record that cannot be read gets its run, which reports the error.
+    fn read_again(self, questions: &[Question]) {
+        while let Some(Request::ReadAgain(keys)) = self.parent.receive() {
+            let found = read(self.store, &keys).ok();
+            for (index, key) in keys.into_iter().enumerate() {
+                let look = found.as_ref().and_then(|(records, clocks)| {
+                    let Question { job, agenda, .. } = questions.iter().find(|question| question.job.key == key)?;
+                    agenda.as_ref()?.look(&job.line, records[index].as_ref().ok()?, *clocks)
+                });
+                self.parent.send(&Answer::StillDue { key, asks: look.is_none_or(|look| look.asks) });
             }
         }
-    }
-
-    fn read_again(self, questions: &[&'a Question]) {
-        let keys = keys_of(questions);
-        match retry(&self.jobs.settings, self.store, || read(self.store, &keys)) {
-            Ok((records, clocks)) => {
-                let (urgent, postponed): (Vec<_>, _) =
-                    self.inspect(questions, records, clocks).into_iter().partition(Inspection::is_urgent);
-                for inspection in urgent {
-                    self.parent.send(&inspection.conclude());
-                }
-                self.write_all(postponed);
-            }
-            Err(error) => {
-                let trouble = Trouble::of(&error.into());
-                for key in keys {
-                    self.parent.send(&Answer::Failed(key, trouble.clone()));
-                }
-            }
-        }
-    }
-
-    /// Returns what the records mean for their jobs. Answers for the jobs whose records cannot be read.
-    fn inspect(
-        self,
-        questions: &[&'a Question],
-        records: Vec<Result<Record, StoreError>>,
-        clocks: Clocks,
-    ) -> Vec<Inspection<'a>> {
-        let paused = paused_keys(self.store, questions, &records, clocks);
-        let mut all = Vec::new();
-        for (question, record) in questions.iter().zip(records) {
-            let key = &question.job.key;
-            match record {
-                Ok(record) => all.push(Inspection::of(question, record, clocks, &paused, self.store, self.jobs)),
-                Err(error) => self.parent.send(&Answer::Failed(key.clone(), Trouble::of_record(key, error))),
-            }
-        }
-        all
     }
 
     /// Makes the writes of these jobs, and answers for them.
@@ -232,16 +202,12 @@ impl<'a> Reading<'a> {
     }
 }
 
-fn keys_of(questions: &[&Question]) -> Vec<Key> {
-    questions.iter().map(|question| question.job.key.clone()).collect()
-}
-
 /// Returns the paused keys among those of `--also`, for the jobs that are due and have an alarm.
 ///
 /// A key that cannot be read counts as not paused. A needless alarm does less harm than none.
 fn paused_keys(
     store: &dyn Store,
-    questions: &[&Question],
+    questions: &[Question],
     records: &[Result<Record, StoreError>],
     clocks: Clocks,
 ) -> BTreeSet<Key> {

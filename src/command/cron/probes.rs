@@ -1,8 +1,8 @@
 //! The probes that the loop has started, as the loop sees them.
 //!
-//! Only one probe reads at a time. Earlier ones may still wait until the loop is ready for their due jobs.
+//! Only one probe reads at a time. Earlier ones may still wait to read their due jobs again.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 use std::{io, mem};
@@ -16,7 +16,7 @@ use super::probe::{self, Answer, Found, Health, Question, Request};
 use crate::clock::BootInstant;
 use crate::config::settings::Settings;
 use crate::exit::Code;
-use crate::model::{HostTime, Key};
+use crate::model::Key;
 
 /// For how much longer than `--store-timeout` a probe may be silent. Only a file system that hangs has no limit of its own.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
@@ -32,30 +32,25 @@ struct Probe {
     began: BootInstant,
     last_news: BootInstant,
     /// The jobs that have no answer yet.
-    unanswered: BTreeMap<Key, Progress>,
+    unanswered: BTreeSet<Key>,
+    /// The jobs that it has found due, until it is told to end.
+    due: BTreeSet<Key>,
+    /// The jobs that need no run after all. Their next looks wait for the end of the probe, so that they share a connection.
+    taken: Vec<Key>,
     /// Whether it has read all records once.
     has_finished: bool,
+    /// Whether a second read has taken too long, so that it gets no further one.
+    is_slow: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    FirstRead,
-    Due,
-    SecondRead,
-}
-
-/// An [`Answer`] of a probe that `began` at some moment, or its failure.
+/// An [`Answer`] of a probe, or its failure.
 pub(super) enum Outcome {
     Connected,
-    Due {
+    /// The answer for a job, and the start of its probe.
+    Found(Box<Found>, BootInstant),
+    StillDue {
         key: Key,
-        began: BootInstant,
-        ask_by: HostTime,
-    },
-    Found {
-        found: Box<Found>,
-        began: BootInstant,
-        is_second_read: bool,
+        asks: bool,
     },
     Failed(Key, Trouble),
     /// These jobs get no answer.
@@ -64,10 +59,17 @@ pub(super) enum Outcome {
 
 impl Probes {
     pub(super) fn start(&mut self, jobs: &Jobs, questions: &[Question], health: Health) -> io::Result<()> {
-        let child = probe::start(jobs, questions, health)?;
-        let unanswered = questions.iter().map(|question| (question.job.key.clone(), Progress::FirstRead)).collect();
         let now = BootInstant::now();
-        self.0.push(Probe { child, began: now, last_news: now, unanswered, has_finished: false });
+        self.0.push(Probe {
+            child: probe::start(jobs, questions, health)?,
+            began: now,
+            last_news: now,
+            unanswered: questions.iter().map(|question| question.job.key.clone()).collect(),
+            due: BTreeSet::new(),
+            taken: Vec::new(),
+            has_finished: false,
+            is_slow: false,
+        });
         Ok(())
     }
 
@@ -77,28 +79,41 @@ impl Probes {
 
     /// Returns whether a further probe has to wait.
     pub(super) fn is_reading(&self) -> bool {
-        self.0.iter().any(|probe| !probe.has_finished || probe.unanswered.is_empty())
+        self.0.iter().any(|probe| !probe.has_finished)
     }
 
-    /// Returns the jobs that have no answer yet.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
-        self.0.iter().flat_map(|probe| probe.unanswered.keys())
+    /// Returns the jobs whose next looks have to wait.
+    pub(super) fn taken(&self) -> impl Iterator<Item = &Key> {
+        self.0.iter().flat_map(|probe| &probe.taken)
     }
 
     pub(super) fn channels(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.0.iter().filter_map(|probe| probe.child.channel())
     }
 
-    /// Asks for the answers for these jobs, as far as a probe has found them due.
-    pub(super) fn read_again(&mut self, keys: &[Key]) {
-        for probe in &mut self.0 {
-            let is_due = |key: &&Key| probe.unanswered.get(key) == Some(&Progress::Due);
-            let own: Vec<Key> = keys.iter().filter(is_due).cloned().collect();
-            if probe.waits_for_loop() {
-                probe.last_news = BootInstant::now();
-            }
+    /// Asks whether these jobs are still due. Returns the jobs for which no probe will tell.
+    pub(super) fn read_again(&self, mut keys: Vec<Key>) -> Vec<Key> {
+        for probe in self.0.iter().rev().filter(|probe| !probe.is_slow) {
+            let own: Vec<Key> = keys.extract_if(.., |key| probe.due.contains(key)).collect();
             own.chunks(KEYS_IN_REQUEST).for_each(|part| probe.child.send(&Request::ReadAgain(part.into())));
-            probe.unanswered.extend(own.into_iter().map(|key| (key, Progress::SecondRead)));
+        }
+        keys
+    }
+
+    /// Notes that the second read of a job has got no answer in time.
+    pub(super) fn give_up(&mut self, key: &Key) {
+        self.0.iter_mut().filter(|probe| probe.due.contains(key)).for_each(|probe| probe.is_slow = true);
+    }
+
+    /// Ends the probes that have finished, unless one of their jobs still `asks` for a run.
+    pub(super) fn end_unless(&mut self, asks: impl Fn(&Key) -> bool) {
+        for probe in self.0.iter_mut().filter(|probe| probe.has_finished && !probe.due.is_empty()) {
+            if probe.is_slow {
+                probe.child.kill();
+            } else if !probe.due.iter().any(&asks) {
+                probe.due.clear();
+                probe.end();
+            }
         }
     }
 
@@ -109,7 +124,7 @@ impl Probes {
 
     /// Forgets a child that has ended. Returns the jobs for which it has not answered.
     pub(super) fn remove(&mut self, pid: Pid) -> Vec<Key> {
-        self.0.extract_if(.., |probe| probe.child.pid == pid).flat_map(|probe| probe.unanswered.into_keys()).collect()
+        self.0.extract_if(.., |probe| probe.child.pid == pid).flat_map(|probe| probe.unanswered).collect()
     }
 
     pub(super) fn kill(&mut self) {
@@ -118,53 +133,60 @@ impl Probes {
 }
 
 impl Probe {
-    fn waits_for_loop(&self) -> bool {
-        self.has_finished && !self.unanswered.is_empty() && self.unanswered.values().all(|it| *it == Progress::Due)
+    fn end(&mut self) {
+        self.last_news = BootInstant::now();
+        self.taken.clear();
+        self.child.send(&Request::End);
     }
 
     fn next_outcome(&mut self, settings: &Settings) -> Option<Outcome> {
         while let Some(answer) = self.child.receive() {
             self.last_news = BootInstant::now();
-            let outcome = self.note(answer);
-            if self.has_finished && self.unanswered.is_empty() {
-                self.child.send(&Request::End);
-            }
-            if outcome.is_some() {
-                return outcome;
+            if let Some(outcome) = self.note(answer) {
+                return Some(outcome);
             }
         }
         let limit = self.last_news.after(settings.store_timeout.value + MAX_SILENCE);
-        if self.child.channel().is_none() || !limit.left().is_zero() || self.waits_for_loop() {
+        let waits_for_loop = self.has_finished && !self.due.is_empty();
+        if self.child.channel().is_none() || !limit.left().is_zero() || waits_for_loop {
             return None;
         }
         self.child.kill();
-        let trouble = Trouble::new(Code::Unreachable, format!("{} does not answer", settings.store.value));
-        Some(Outcome::Aborted(mem::take(&mut self.unanswered).into_keys().collect(), trouble))
+        Some(self.abort(Trouble::new(Code::Unreachable, format!("{} does not answer", settings.store.value))))
     }
 
+    /// Returns what an `answer` means for the loop, if anything.
     fn note(&mut self, answer: Answer) -> Option<Outcome> {
-        let began = self.began;
-        Some(match answer {
-            Answer::Connected => Outcome::Connected,
-            Answer::Due(key, ask_by) => {
-                self.unanswered.insert(key.clone(), Progress::Due);
-                Outcome::Due { key, began, ask_by }
-            }
+        match answer {
+            Answer::Connected => Some(Outcome::Connected),
             Answer::Found(found) => {
-                let is_second_read = self.unanswered.remove(&found.key) == Some(Progress::SecondRead);
-                Outcome::Found { found, began, is_second_read }
+                self.unanswered.remove(&found.key);
+                if found.ask_by.is_some() {
+                    self.due.insert(found.key.clone());
+                }
+                Some(Outcome::Found(found, self.began))
+            }
+            Answer::StillDue { key, asks } => {
+                if !asks {
+                    self.taken.push(key.clone());
+                }
+                Some(Outcome::StillDue { key, asks })
             }
             Answer::Failed(key, trouble) => {
                 self.unanswered.remove(&key);
-                Outcome::Failed(key, trouble)
+                Some(Outcome::Failed(key, trouble))
             }
             Answer::Finished(trouble) => {
                 self.has_finished = true;
-                let (unread, due): (BTreeMap<_, _>, _) =
-                    mem::take(&mut self.unanswered).into_iter().partition(|(_, it)| *it == Progress::FirstRead);
-                self.unanswered = due;
-                Outcome::Aborted(unread.into_keys().collect(), trouble?)
+                if self.due.is_empty() {
+                    self.end();
+                }
+                trouble.map(|trouble| self.abort(trouble))
             }
-        })
+        }
+    }
+
+    fn abort(&mut self, trouble: Trouble) -> Outcome {
+        Outcome::Aborted(mem::take(&mut self.unanswered).into_iter().collect(), trouble)
     }
 }

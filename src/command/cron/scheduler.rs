@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
-use std::{io, iter, mem};
+use std::{io, mem};
 
 use nix::poll::PollFlags;
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGUSR1, SIGUSR2};
@@ -18,7 +18,7 @@ use super::job_process::{AttemptResult, News};
 use super::jobs::{self, Job, Jobs};
 use super::login::Login;
 use super::outage::{Outages, Trouble};
-use super::pace::Pace;
+use super::pace::{Admitted, Pace};
 use super::probe::{Found, Health};
 use super::probes::{Outcome, Probes};
 use super::reload::{Reloaded, Watch};
@@ -170,7 +170,7 @@ impl Scheduler<'_> {
         if self.probes.is_reading() || !self.login.all.is_over(now) {
             return None;
         }
-        let asking: BTreeSet<&Key> = self.runs.keys(false).chain(self.probes.keys()).collect();
+        let asking: BTreeSet<&Key> = self.runs.keys(false).chain(self.probes.taken()).collect();
         state::plan_early_looks(&mut self.states, &self.jobs, &asking, now);
         let mut questions = Vec::new();
         let mut sleep = MAX_SLEEP;
@@ -200,12 +200,27 @@ impl Scheduler<'_> {
 
     /// Goes on with the due jobs that get a place. Returns when the next one may get its place.
     fn start_runs(&mut self) -> Option<BootInstant> {
-        let admitted: Vec<Key> = iter::from_fn(|| self.pace.admit(BootInstant::now())).collect();
-        self.probes.read_again(&admitted);
-        for key in &admitted {
+        let now = BootInstant::now();
+        let asks = |key: &Key| self.states.get(key).is_some_and(|state| state.asks);
+        // The second read only saves runs, so no job waits for it after its place has expired.
+        let mut unread: Vec<Key> = self.pace.expire(now).into_iter().filter(asks).collect();
+        for key in &unread {
+            self.probes.give_up(key);
+        }
+        let mut to_read = Vec::new();
+        while let Some(Admitted { key, is_urgent }) = self.pace.admit(now) {
+            match (asks(&key), is_urgent) {
+                (true, true) => unread.push(key),
+                (true, false) => to_read.push(key),
+                (false, _) => self.pace.leave(&key),
+            }
+        }
+        unread.extend(self.probes.read_again(to_read));
+        for key in &unread {
             self.start_run(key);
         }
-        self.pace.next_change()
+        self.probes.end_unless(|key| self.states.get(key).is_some_and(|state| state.asks));
+        self.pace.next_change(now)
     }
 
     /// Starts the run of a job, if its last look has asked for that.
@@ -248,16 +263,21 @@ impl Scheduler<'_> {
                     (self.was_connected, self.is_connected) = (true, true);
                     self.login = Login::default();
                 }
-                Outcome::Due { key, began, ask_by } => self.pace.add(key, began, ask_by),
-                Outcome::Found { found, began, is_second_read } => self.take(*found, began, is_second_read),
+                Outcome::Found(found, began) => self.take(*found, began),
+                Outcome::StillDue { key, .. } if !self.pace.has_place(&key) => {}
+                Outcome::StillDue { key, asks: true } => self.start_run(&key),
+                Outcome::StillDue { key, asks: false } => {
+                    self.pace.leave(&key);
+                    self.states.entry(key).and_modify(State::look_again);
+                }
                 Outcome::Failed(key, trouble) => self.fail_look(&key, &trouble),
                 Outcome::Aborted(keys, trouble) => self.fail_probe(&keys, &trouble),
             }
         }
     }
 
-    /// Takes the answer for a job from the probe that `began` then. After a second read, the job has its place already.
-    fn take(&mut self, Found { key, finding, ask_by, report }: Found, began: BootInstant, is_second_read: bool) {
+    /// Takes the answer for a job from the probe that `began` then.
+    fn take(&mut self, Found { key, finding, ask_by, report }: Found, began: BootInstant) {
         // A reload may have changed the job.
         let Some(state) = self.states.get_mut(&key).filter(|state| state.awaited.is_some()) else { return };
         state.awaited = None;
@@ -267,10 +287,8 @@ impl Scheduler<'_> {
         state.look = finding;
         finding.inspect(|finding| self.learn(&key, *finding));
         self.alarms.learn(&key, report, &mut self.states);
-        match ask_by {
-            Some(_) if is_second_read => self.start_run(&key),
-            Some(ask_by) => self.pace.add(key, began, ask_by),
-            None => self.pace.leave(&key),
+        if let Some(ask_by) = ask_by {
+            self.pace.add(key, began, ask_by.since(host_time()), BootInstant::now());
         }
     }
 

@@ -105,6 +105,12 @@ impl State {
         Ok(Question { job, agenda, poller: self.poller.begin(job.alarm.is_some(), now), had_trouble })
     }
 
+    /// Drops the run that the last look has asked for. A further look leaves the marks of a host that has come too late.
+    pub(super) const fn look_again(&mut self) {
+        self.asks = false;
+        self.is_hurried = true;
+    }
+
     /// Notes the end of an attempt of this loop.
     pub(super) const fn note_result(&mut self, job: &Job, has_succeeded: bool) {
         // No other host could go first.
