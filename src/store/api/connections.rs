@@ -29,7 +29,7 @@ pub trait Connections {
         false
     }
 
-    /// Lets holders count as many sooner, if their commands may need connections to the same server. Asks the server at once.
+    /// Lets the holder leave a nearly full server for a while, because many commands start that may log in there. Asks at once.
     ///
     /// Without an answer by `until`, the holder keeps its connections for now.
     #[expect(unused_variables, reason = "only a SQL database has few connections")]

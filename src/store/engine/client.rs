@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex};
+use std::sync::{Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use super::deletion::Creators;
@@ -41,8 +41,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) creators: Creators,
     /// Whether holders were many when a holder of this process last asked.
     pub(super) has_many_holders: AtomicBool,
-    /// Whether the holders of this process leave a nearly full server to their commands.
-    pub(in crate::store) makes_way: AtomicBool,
+    /// When the command of a crontab's job has started, if this process is for one.
+    pub(super) rush_began: OnceLock<BootInstant>,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,
     /// The time before which the server wants no request.
@@ -72,7 +72,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             unconfirmed: Mutex::default(),
             creators: Creators::default(),
             has_many_holders: AtomicBool::new(false),
-            makes_way: AtomicBool::new(false),
+            rush_began: OnceLock::new(),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),
         }

@@ -331,7 +331,7 @@ impl<B: Operations> Connections for B {
     }
 
     fn make_way_for_commands(&self, until: BootInstant) {
-        self.client().makes_way.store(true, Ordering::Relaxed);
+        self.client().rush_began.get_or_init(BootInstant::now);
         // After an error, the first watch asks again.
         let _ = self.leave_if_many(until);
     }

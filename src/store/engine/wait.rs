@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::headroom::{Headroom, MAX_ABSENCE, RUSH};
 use super::overflow::{self, Overflow};
 use super::precedence::PATIENCE;
 use super::remote::Failure;
@@ -138,6 +139,11 @@ pub(in crate::store) trait Waits: Server {
         Ok(false)
     }
 
+    /// Returns how many connections are left, or `None` if they are plenty or not known.
+    fn headroom(&self, until: BootInstant) -> Result<Option<Headroom>, Failure<Self>> {
+        Ok(None)
+    }
+
     /// Returns the channel of the notifications for a wait.
     fn channel(&self, wait: &Wait<'_>) -> Option<String> {
         None
@@ -257,7 +263,8 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
         && leave_if_many(server, until)?
     {
         // The holder notices an unlock at its next heartbeat.
-        clock::sleep(until.left());
+        let absence = if client.rush_began.get().is_some() { MAX_ABSENCE } else { Duration::MAX };
+        clock::sleep(until.left().min(absence));
         return Ok(());
     }
     client.watchers.add(isize::from(is_holder));
@@ -268,12 +275,21 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
 
 /// Leaves the connections to other clients if holders are many, and returns whether they are.
 pub(super) fn leave_if_many<S: Waits>(server: &S, until: BootInstant) -> Result<bool, Failure<S>> {
-    let has_many_holders = server.has_many_holders(until)?;
-    server.client().has_many_holders.store(has_many_holders, Ordering::Relaxed);
-    if has_many_holders {
-        server.client().idle.clear();
+    let client = server.client();
+    let has_left = client.has_many_holders.load(Ordering::Relaxed);
+    let makes_way = match client.rush_began.get() {
+        Some(began) if BootInstant::now().since(*began) < RUSH => {
+            has_left || server.headroom(until)?.is_some_and(Headroom::is_tight)
+        }
+        Some(_) if has_left => server.headroom(until)?.is_some_and(|headroom| !headroom.has_room_to_return()),
+        _ => false,
+    };
+    let leaves = makes_way || server.has_many_holders(until)?;
+    client.has_many_holders.store(leaves, Ordering::Relaxed);
+    if leaves {
+        client.idle.clear();
     }
-    Ok(has_many_holders)
+    Ok(leaves)
 }
 
 /// Takes an idle connection or opens one, subscribes to the channel of the wait, and waits.

@@ -10,7 +10,7 @@ use super::MysqlBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::Connection;
 use crate::clock::BootInstant;
-use crate::store::engine::{Begun, Call, Server as _};
+use crate::store::engine::{Begun, Call, Headroom, Server as _};
 use crate::store::sql::rows::cell;
 
 /// How long a newcomer waits for the row of a key before it checks again whether there is an overflow queue.
@@ -30,6 +30,8 @@ struct Usage {
     waiting: u64,
     /// The most sessions that this user can have.
     most: u64,
+    /// How many further sessions it can open now.
+    free: u64,
 }
 
 impl MysqlBackend {
@@ -37,17 +39,29 @@ impl MysqlBackend {
     ///
     /// A holder that gives up its connection may not get one again, so it does not make room for other programs.
     pub(super) fn holders_are_many(&self, until: BootInstant) -> Result<bool, RequestError> {
-        let Usage { is_half, is_crowded, mine, waiting, most } = self.current_usage(until)?;
-        // Other programs may use the same login, and an idle session does not show whose it is. A holder has up to two.
-        let of_holders = || {
-            let results = self.execute(&[self.statements.count_holders(most)], until)?;
-            Ok::<_, RequestError>(results.first().and_then(|result| result.number(0)).unwrap_or_default() * 2)
-        };
-        if is_crowded && self.client.makes_way.load(Ordering::Relaxed) && of_holders()?.min(mine) > FEW_SESSIONS / 2 {
-            return Ok(true);
-        }
+        let Usage { is_half, mine, waiting, most, .. } = self.current_usage(until)?;
         let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
-        Ok(is_half && are_many(mine) && (are_many(waiting * 2) || are_many(of_holders()?)))
+        if !is_half || !are_many(mine) {
+            return Ok(false);
+        }
+        Ok(are_many(waiting * 2) || are_many(self.sessions_of_holders(most, until)?))
+    }
+
+    /// Returns how many connections are left if the server is busy.
+    pub(super) fn count_headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
+        let Usage { is_half, mine, most, free, .. } = self.current_usage(until)?;
+        if !is_half {
+            return Ok(None);
+        }
+        Ok(Some(Headroom { of_dlock: self.sessions_of_holders(most, until)?.min(mine), free }))
+    }
+
+    /// Returns how many sessions the holders may have: two for each, counting `most` holders at most.
+    ///
+    /// Other programs may use the same login, and an idle session does not show whose it is.
+    fn sessions_of_holders(&self, most: u64, until: BootInstant) -> Result<u64, RequestError> {
+        let results = self.execute(&[self.statements.count_holders(most)], until)?;
+        Ok(results.first().and_then(|result| result.number(0)).unwrap_or_default() * 2)
     }
 
     /// Returns how many connections are in use, as an idle connection or a new one finds out.
@@ -121,5 +135,6 @@ fn usage(connection: &mut Connection, until: BootInstant) -> Result<Usage, Reque
     let is_used = |share: u64, of: u64| all * of >= limit * share || user_limit > 0 && mine * of >= user_limit * share;
     let most = if user_limit > 0 { limit.min(user_limit) } else { limit };
     let is_crowded = waiting * 4 >= most && is_used(1, 2) || is_used(3, 4);
-    Ok(Usage { is_half: is_used(1, 2), is_crowded, mine, waiting, most })
+    let free = limit.saturating_sub(all).min(most.saturating_sub(mine));
+    Ok(Usage { is_half: is_used(1, 2), is_crowded, mine, waiting, most, free })
 }

@@ -8,7 +8,7 @@ use super::wire::connection::{Connection, QueryResult};
 use super::{MysqlBackend, Version};
 use crate::clock::{self, BootInstant};
 use crate::model::{LevelId, LevelState, Record, Timestamp};
-use crate::store::engine::{POLL, Read, Server as _, Sleep, Snapshot, Wait, Waits, Woken};
+use crate::store::engine::{Headroom, POLL, Read, Server as _, Sleep, Snapshot, Wait, Waits, Woken};
 
 /// The shortest time between two polls. It grows with the time since the last change.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
@@ -34,6 +34,10 @@ impl Waits for MysqlBackend {
 
     // An unlock ends the session of the holder.
     const RECONNECTS: bool = true;
+
+    fn headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
+        self.count_headroom(until)
+    }
 
     fn has_many_holders(&self, until: BootInstant) -> Result<bool, RequestError> {
         self.holders_are_many(until)

@@ -10,7 +10,7 @@ use super::PostgresBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult, plain};
 use crate::clock::{BootInstant, jitter};
-use crate::store::engine::{Admission, Begun, Call, Server as _};
+use crate::store::engine::{Admission, Begun, Call, Headroom, Server as _};
 use crate::store::lock;
 
 /// Reads a row for each limit that applies: of the server, and unless the login is a superuser, of the database and of the login.
@@ -97,14 +97,17 @@ impl PostgresBackend {
         Ok(Admission::Granted)
     }
 
+    /// Returns how many connections are left if the server is busy.
+    pub(super) fn count_headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
+        Ok(self.with_connection(until, |connection| usage(connection, until))?.headroom)
+    }
+
     /// Returns whether holders should disconnect between their heartbeats.
     pub(super) fn is_crowded(&self, until: BootInstant) -> Result<bool, RequestError> {
         if lock(&self.crowded_until).is_some_and(|until| !until.left().is_zero()) {
             return Ok(true);
         }
-        let usage = self.with_connection(until, |connection| usage(connection, until))?;
-        let has_many_holders =
-            usage.has_many_holders || usage.crowds_commands && self.client.makes_way.load(Ordering::Relaxed);
+        let Usage { has_many_holders, .. } = self.with_connection(until, |connection| usage(connection, until))?;
         *lock(&self.crowded_until) =
             has_many_holders.then(|| BootInstant::now().after(CROWDED_SPAN + jitter(CROWDED_SPAN)));
         Ok(has_many_holders)
@@ -113,13 +116,11 @@ impl PostgresBackend {
 
 /// What follows from the rows of [`USAGE`].
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 struct Usage {
     has_many_holders: bool,
-    /// Whether three quarters of the connections are in use, and dlock has more than two holders need.
-    crowds_commands: bool,
     has_no_room: bool,
     uses_many: bool,
+    headroom: Option<Headroom>,
 }
 
 /// Returns whether dlock has at most a quarter of what other programs leave free. The limits of a pooler are unknown.
@@ -150,11 +151,12 @@ fn count_usage(connection: &mut Connection, until: BootInstant) -> Result<Usage,
         // A holder that gives up its connection may not get one again, so it does not make room for other logins.
         usage.has_many_holders |=
             of_login * 2 >= limit && own * 4 >= limit && own > FEW_CONNECTIONS.min((limit / 2).saturating_sub(1));
-        usage.crowds_commands |= used * 4 >= limit * 3 && own > FEW_CONNECTIONS / 2;
         // Waiters take at most half of what other programs leave free.
         let free = limit.saturating_sub(used - own);
         usage.has_no_room |= own * 2 > free || of_login * 4 >= limit * 3;
         usage.uses_many |= own * 4 > free || usage.has_no_room;
+        let headroom = Headroom { of_dlock: own, free: limit.saturating_sub(used) };
+        usage.headroom = usage.headroom.into_iter().chain([headroom]).min_by_key(|headroom| headroom.free);
     }
     Ok(usage)
 }

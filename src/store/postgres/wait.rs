@@ -10,7 +10,7 @@ use crate::clock::{self, BootInstant};
 use crate::model::{LevelId, Timestamp};
 use crate::store::WaitFor;
 use crate::store::engine::notify::LOOK;
-use crate::store::engine::{POLL, POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Woken};
+use crate::store::engine::{Headroom, POLL, POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Woken};
 use crate::store::net::cancel::CancelToken;
 
 /// The properties of a record that show whether it must be read again.
@@ -26,6 +26,10 @@ pub(in crate::store) struct RecordVersion {
 impl Waits for PostgresBackend {
     /// The version before the last read, if dlock polls.
     type Waiting = RecordVersion;
+
+    fn headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
+        self.count_headroom(until)
+    }
 
     fn has_many_holders(&self, until: BootInstant) -> Result<bool, RequestError> {
         self.is_crowded(until)
