@@ -100,6 +100,13 @@ fn parse_and_perform(args: &[OsString]) -> ExitStatus {
         Ok(Parsed::Text(_)) | Err(_) => (Verbosity::Normal, parser::log_format(args)),
     };
     output::open(verbosity, config::format_of(log_format));
+    let is_for_loop = match &parsed {
+        Ok(Parsed::Verb(cli)) => matches!(cli.verb, Subcommand::Cron(_)) || cron::is_job_of_loop(),
+        Ok(Parsed::Text(_)) | Err(_) => args.get(1).is_some_and(|verb| verb == "cron"),
+    };
+    if is_for_loop {
+        output::use_journal_priorities();
+    }
     let status = parsed.and_then(|parsed| match parsed {
         Parsed::Text(text) => print(&text).map(|()| ExitStatus::OK),
         Parsed::Verb(cli) => perform(*cli),

@@ -44,7 +44,7 @@ pub(crate) fn load_zone(named: Option<&Setting<String>>) -> Result<Zone, ExitErr
     }
     if tz::db().is_definitively_empty() {
         return Err(config(format!(
-            "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}, or name UTC there"
+            "cannot load the time zone '{name}' ({from}): this machine has no zone files; {INSTALL}, or use the zone UTC"
         )));
     }
     // The hint reads all files.

@@ -21,6 +21,9 @@ use crate::os::channel;
 /// The variable that tells a run that a loop has started it.
 pub(super) const MARKER: &str = "DLOCK_CRON_CHANNEL";
 
+/// The fewest bytes that a script would search for.
+const SHORTEST_WORD: usize = 3;
+
 /// Sends the arguments as the first message of a `channel`. Returns the command of the process that reads them from its stdin.
 pub(super) fn send(channel: &OwnedFd, job: &Job, global: &args::Global) -> io::Result<Command> {
     let arguments = job.arguments(Purpose::Loop(global));
@@ -38,11 +41,13 @@ pub(super) fn send(channel: &OwnedFd, job: &Job, global: &args::Global) -> io::R
     Ok(command)
 }
 
-/// Returns the name of a job, or a dash if its command has a word of that name.
+/// Returns the name of a job, or a dash if a search for a word of its command could find that name.
 fn shown_name(job: &Job) -> &str {
-    let command = job.command[2].to_string_lossy().to_lowercase();
-    let mut words = job.key.as_str().split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-    if words.any(|word| command.contains(&word.to_lowercase())) { "-" } else { job.key.as_str() }
+    let [name, script] = [job.key.as_str().into(), job.script()].map(|text| text.to_lowercase());
+    let has_word_of = |text: &str, other: &str| {
+        other.split(|c: char| !c.is_alphanumeric()).any(|word| word.len() >= SHORTEST_WORD && text.contains(word))
+    };
+    if has_word_of(&name, &script) || has_word_of(&script, &name) { "-" } else { job.key.as_str() }
 }
 
 /// Returns whether a loop has started this process for a job.

@@ -126,7 +126,6 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     let (mut process, order) = JobProcess::accept().map_err(|error| ExitError::os("cannot hear the loop", &error))?;
     let key = args.key.to_string_lossy().into_owned();
     output::set_job(&key);
-    output::use_journal_priorities();
     let report_file = args.report.clone();
     let mut trouble = None;
     let mut failure = None;

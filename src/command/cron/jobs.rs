@@ -1,5 +1,6 @@
 //! Turns the lines of a crontab into lines of `dlock run`, and checks them as that verb would.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -355,6 +356,11 @@ impl Job {
     /// Returns the arguments of a run, beginning with `run`.
     pub(super) fn arguments(&self, purpose: Purpose) -> Vec<OsString> {
         self.options.arguments(&self.key, &self.command, purpose)
+    }
+
+    /// Returns the text that its shell gets.
+    pub(super) fn script(&self) -> Cow<'_, str> {
+        self.command[2].to_string_lossy()
     }
 
     /// Returns its recovery command, or else its alarm command.

@@ -49,6 +49,5 @@ impl ReleaseLink {
 }
 
 fn leaves_directory(job: &Job) -> bool {
-    let command = job.command[2].to_string_lossy();
-    programs::directories(&command).any(|directory| directory.starts_with(['/', '~', '$']))
+    programs::directories(&job.script()).any(|directory| directory.starts_with(['/', '~', '$']))
 }

@@ -37,7 +37,6 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{Agenda, Finding};
 use crate::model::Key;
-use crate::output;
 use crate::signal::{self, SignalReader};
 use crate::sys::{self, WaitStatus};
 
@@ -81,7 +80,6 @@ impl Options {
 /// Runs the jobs of a file until a signal asks for the end.
 pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let began = host_time();
-    output::use_journal_priorities();
     let failure = |error: io::Error| ExitError::os("cannot listen to signals", &error);
     // A pipe may never end, and a signal has to end that read.
     let early_text = file.is_stream().then(|| file.read()).transpose()?;

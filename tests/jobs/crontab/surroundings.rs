@@ -28,12 +28,16 @@ fn errors_and_warnings_have_a_priority_only_if_stderr_is_the_journal() {
         write(&store, &format!("MAILTO=ops\n{}", due_job(&store, "k", "echo text >&2; false")));
         let file = File::create(store.path(if is_journal { "loop.log" } else { "other" })).and_then(|it| it.metadata());
         let stream = file.map(|file| format!("{}:{}", file.dev(), file.ino())).expect("a file");
-        let running = Loop::of(&store, "loop", cron(&store, &[]).env("JOURNAL_STREAM", stream));
+        let running = Loop::of(&store, "loop", cron(&store, &[]).env("JOURNAL_STREAM", &stream));
         running.await_log("has failed");
         let log = running.stop();
         let starts: Vec<&str> = log.lines().filter_map(|line| line.split(':').next()).collect();
         let [warning, error] = if is_journal { ["<4>dlock", "<3>dlock"] } else { ["dlock"; 2] };
         assert_eq!(starts, [warning, "dlock", "dlock", "k", error, "dlock"], "{log}");
+        for option in ["--stop-after=soon", "--unknown"] {
+            Loop::of(&store, "loop", cron(&store, &[option]).env("JOURNAL_STREAM", &stream))
+                .await_log(&format!("{error}: "));
+        }
     }
 }
 
@@ -41,11 +45,11 @@ fn errors_and_warnings_have_a_priority_only_if_stderr_is_the_journal() {
 fn the_process_of_a_job_shows_no_word_of_its_command() {
     let store = Store::new();
     let long = format!("{HOLD} # {}", "x".repeat(99_000));
-    let jobs = [("nightly", "", &*long), ("on-hold", " --note ready --wait-for-background", HOLD)];
+    let jobs = [("nightly", "", &*long), ("holding", " --note ready --wait-for-background", HOLD)];
     write(&store, &jobs.map(|(name, options, command)| due_job(&store, &format!("{name}{options}"), command)).concat());
     let running = Loop::start(&store, &[]);
     for (key, start, end) in
-        [("nightly", "dlock run nightly --", "*"), ("on-hold", "dlock run - --", "* --wait-for-background")]
+        [("nightly", "dlock run nightly --", "*"), ("holding", "dlock run - --", "* --wait-for-background")]
     {
         running.await_output(&format!("{key}: ready"));
         let process = store.status(key)["holders"][0]["pid"].to_string();
