@@ -218,6 +218,12 @@ fn paused_keys(
             keys.extend(job.also.iter().cloned());
         }
     }
+    // A server that has just failed would delay the jobs of all other servers once more.
+    let server_of = |key: &Key| store.connections().shard_of(key);
+    let failed =
+        questions.iter().zip(records).filter(|(_, record)| record.as_ref().is_err_and(StoreError::is_temporary));
+    let silent: BTreeSet<String> = failed.filter_map(|(question, _)| server_of(&question.job.key)).collect();
+    keys.retain(|key| server_of(key).is_none_or(|server| !silent.contains(&server)));
     if keys.is_empty() {
         return keys;
     }
