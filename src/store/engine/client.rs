@@ -2,10 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex, OnceLock};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 use super::deletion::Creators;
+use super::headroom::Yielding;
 use super::overflow::OwnEntries;
 use super::rationing::Rationing;
 use super::snapshot::Snapshot;
@@ -41,8 +42,8 @@ pub(in crate::store) struct Client<C, V> {
     pub(super) creators: Creators,
     /// Whether holders were many when a holder of this process last asked.
     pub(super) has_many_holders: AtomicBool,
-    /// When the command of a crontab's job has started, if this process is for one.
-    pub(super) rush_began: OnceLock<BootInstant>,
+    /// How the holder makes way for commands, until it has all its connections again.
+    pub(super) yielding: Mutex<Option<Yielding>>,
     /// Whether the server has taken a change of this process.
     was_served: AtomicBool,
     /// The time before which the server wants no request.
@@ -72,7 +73,7 @@ impl<C: PooledConnection, V> Client<C, V> {
             unconfirmed: Mutex::default(),
             creators: Creators::default(),
             has_many_holders: AtomicBool::new(false),
-            rush_began: OnceLock::new(),
+            yielding: Mutex::default(),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),
         }

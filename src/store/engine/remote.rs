@@ -133,10 +133,8 @@ pub(in crate::store) trait Operations: Remote {
     /// See [`Store::delete_if`](crate::store::Store::delete_if).
     fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, Failure<Self>>;
 
-    /// Closes the idle connections if holders are many, and returns whether they are.
-    fn leave_if_many(&self, _until: BootInstant) -> Result<bool, Failure<Self>> {
-        Ok(false)
-    }
+    /// See [`Connections::make_way_for_commands`].
+    fn make_way(&self, _until: BootInstant) {}
 
     /// Waits until the caller has to act, or until its time is over.
     fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<Self>>;
@@ -331,9 +329,7 @@ impl<B: Operations> Connections for B {
     }
 
     fn make_way_for_commands(&self, until: BootInstant) {
-        self.client().rush_began.get_or_init(BootInstant::now);
-        // After an error, the first watch asks again.
-        let _ = self.leave_if_many(until);
+        self.make_way(until);
     }
 
     fn parallel_requests(&self) -> usize {

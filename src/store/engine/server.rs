@@ -1,5 +1,6 @@
 //! The single calls that every server has, and the use of its connections.
 
+use super::headroom;
 use super::overflow::Overflow;
 use super::plan::Write;
 use super::remote::{Failure, Operations, Remote};
@@ -197,8 +198,8 @@ impl<S: Transactions + Waits + Overflow> Operations for S {
         })
     }
 
-    fn leave_if_many(&self, until: BootInstant) -> Result<bool, Failure<Self>> {
-        wait::leave_if_many(self, until)
+    fn make_way(&self, until: BootInstant) {
+        headroom::begin(self, until);
     }
 
     fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<S>> {

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::headroom::{Headroom, MAX_ABSENCE, RUSH};
+use super::headroom::{self, Headroom};
 use super::overflow::{self, Overflow};
 use super::precedence::PATIENCE;
 use super::remote::Failure;
@@ -258,38 +258,24 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
     if is_holder {
         wait.limit = wait.limit.min(S::HOLDER_LIMIT);
     }
-    if is_holder
-        && let Some(until) = wait.until
-        && leave_if_many(server, until)?
-    {
-        // The holder notices an unlock at its next heartbeat.
-        let absence = if client.rush_began.get().is_some() { MAX_ABSENCE } else { Duration::MAX };
-        clock::sleep(until.left().min(absence));
-        return Ok(());
+    if is_holder && let Some(until) = wait.until {
+        if headroom::skips_watch(server, until)? {
+            clock::sleep(until.left().min(headroom::MAX_ABSENCE));
+            return Ok(());
+        }
+        let has_many_holders = server.has_many_holders(until)?;
+        client.has_many_holders.store(has_many_holders, Ordering::Relaxed);
+        if has_many_holders {
+            // Leave the connections to other clients. The holder notices an unlock at its next heartbeat.
+            client.idle.clear();
+            clock::sleep(until.left());
+            return Ok(());
+        }
     }
     client.watchers.add(isize::from(is_holder));
     let result = connect_and_wait(server, &wait);
     client.watchers.add(-isize::from(is_holder));
     result
-}
-
-/// Leaves the connections to other clients if holders are many, and returns whether they are.
-pub(super) fn leave_if_many<S: Waits>(server: &S, until: BootInstant) -> Result<bool, Failure<S>> {
-    let client = server.client();
-    let has_left = client.has_many_holders.load(Ordering::Relaxed);
-    let makes_way = match client.rush_began.get() {
-        Some(began) if BootInstant::now().since(*began) < RUSH => {
-            has_left || server.headroom(until)?.is_some_and(Headroom::is_tight)
-        }
-        Some(_) if has_left => server.headroom(until)?.is_some_and(|headroom| !headroom.has_room_to_return()),
-        _ => false,
-    };
-    let leaves = makes_way || server.has_many_holders(until)?;
-    client.has_many_holders.store(leaves, Ordering::Relaxed);
-    if leaves {
-        client.idle.clear();
-    }
-    Ok(leaves)
 }
 
 /// Takes an idle connection or opens one, subscribes to the channel of the wait, and waits.
