@@ -37,7 +37,7 @@ pub(super) struct Condition {
 
 pub(super) struct Reporter {
     since: Timestamp,
-    /// The place of this loop in the interval of the reports.
+    /// When in each interval this loop reports.
     offset: Duration,
     /// The last report that was tried, and the groups in which the loop may have an entry.
     report: Option<HostReport>,
