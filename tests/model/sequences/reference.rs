@@ -246,6 +246,7 @@ impl Reference {
             return if self.free_keys(&run).is_empty() { self.runs.insert(index, run) } else { self.start(run) };
         }
         self.leave(client);
+        let sequences = self.sequences.clone();
         for key in options.keys() {
             let request = Request { key, min_hold: false, ..options.request };
             if self.is_refused(request) {
@@ -263,6 +264,8 @@ impl Reference {
         }
         self.leave(client);
         if let Some(exit) = self.left_out(options) {
+            // A build that starts no command does not count.
+            self.sequences = sequences;
             self.expected.push(Expected::Exits(client, exit));
         } else {
             self.start(run);
