@@ -27,7 +27,7 @@ impl Run<'_> {
         self.start_with(environment)
     }
 
-    /// Closes the connections to a nearly full database. The command, or those that start with it, may have to log in there.
+    /// Closes the connections to a nearly full database. The commands of this minute may have to log in there.
     pub(in crate::command) fn make_way(&self) {
         // The first renewal is due after a ninth of the ttl at the earliest.
         let limit = (self.leases[&self.plan.options.request.key].ttl() / 10).min(MAX_TIME_TO_MAKE_WAY);
