@@ -10,9 +10,9 @@ mod message;
 mod process_tree;
 mod relay;
 mod supervise;
+mod supervisor;
 mod waiting_signals;
 
-use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -35,7 +35,7 @@ pub(crate) use self::process_tree::children_of;
 pub(crate) use self::relay::SAME_SENDER;
 use self::supervise::{Action, State};
 pub use self::supervise::{Policy, StopReason};
-use self::waiting_signals::WaitingSignals;
+pub(crate) use self::supervisor::Supervisor;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
 #[doc(hidden)]
@@ -192,77 +192,14 @@ impl Guardian {
     ///
     /// The leases last until their `deadlines` unless they are renewed. `announce` is called once for each [`StopReason`].
     /// A command that can no longer be guarded is stopped with [`StopReason::Lost`], whatever the policy.
+    #[expect(clippy::missing_panics_doc, reason = "only a time limit ends the supervision early")]
     pub fn supervise(
         &self,
         deadlines: JointDeadline,
         events: &mut EventLoop,
-        mut announce: impl FnMut(&StopReason),
+        announce: impl FnMut(&StopReason),
     ) -> Outcome {
-        let mut state = State::new(self.policy, deadlines, BootInstant::now());
-        state.stop_signal = self.stop_signal;
-        let mut command = None;
-        let mut orphaned = false;
-        let mut is_refused = false;
-        let mut is_replaced = false;
-        let mut actions = VecDeque::new();
-        let mut waiting_signals = WaitingSignals::default();
-        loop {
-            let signals = waiting_signals.take(&self.socket, actions.front());
-            if let Err(failure) = signals.iter().try_for_each(|message| self.send(message)) {
-                actions.extend(self.decide(&mut state, News::SyscallFailed(failure)));
-            }
-            let Some(action) = actions.pop_front() else {
-                let news = self.wait(events, state.due(), !waiting_signals.is_empty());
-                if let News::Event(Event::Child(ChildEvent::Started(pid))) = news {
-                    command = Some(Pid::from_raw(pid));
-                    release_stdio();
-                }
-                is_refused |= matches!(news, News::NotStarted(_));
-                actions.extend(self.decide(&mut state, news));
-                continue;
-            };
-            let mut send = |message| {
-                if let Err(failure) = self.send(&message) {
-                    actions.extend(self.decide(&mut state, News::SyscallFailed(failure)));
-                }
-            };
-            match action {
-                Action::Announce(reason) => announce(&reason),
-                Action::Forward(signal) => waiting_signals.add(signal),
-                Action::SetDeadline(deadline) => send(GuardianMessage::Deadline(self.kill_time(deadline))),
-                Action::Stop(kill_after) => send(GuardianMessage::Stop(kill_after)),
-                Action::Kill => send(GuardianMessage::Kill),
-                Action::KillGuardian => {
-                    is_replaced = true;
-                    self.kill();
-                }
-                Action::WarnOfProtected(pid) => warn_of_protected(Pid::from_raw(pid)),
-                Action::KillOrphans => {
-                    // A guardian that has a reason not to start the command ends by itself.
-                    let has_refused = command.is_none() && state.stop_reason.is_some();
-                    let kills_work = state.has_work_left() && !has_refused && !self.has_failed();
-                    // If dlock has killed a guardian that was late with a stop, the reason of that stop is the result.
-                    orphaned = kills_work && !is_replaced;
-                    if kills_work && self.policy.wait_for_background {
-                        self.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
-                    }
-                    self.kill();
-                    self.kill_orphans(&mut state, command, is_replaced);
-                }
-                Action::Finish => {
-                    self.command_may_run.store(false, Ordering::Relaxed);
-                    if state.has_killed_overdue {
-                        warn_of_kill(self.policy.kill_after);
-                    }
-                    let State { stop_reason: verdict, status, failed, .. } = state;
-                    // After a failure or the death of the guardian, dlock may have missed the report of the start.
-                    let started = command.is_some()
-                        || orphaned && failed.is_none()
-                        || self.has_failed() && !is_refused && failed.is_none();
-                    return Outcome { status, verdict, failed, orphaned, started };
-                }
-            }
-        }
+        Supervisor::new(self, deadlines).run(events, None, announce).expect("the supervision has no time limit")
     }
 
     /// Kills all processes of the command without the guardian. They are `overdue` if the guardian was late with a stop.

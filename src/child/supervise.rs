@@ -268,6 +268,17 @@ impl State {
         matches!(self.stop_reason, Some(StopReason::Lost(Some(_), _))).then(|| now.after(GUARDIAN_TIMEOUT))
     }
 
+    /// Returns whether neither dlock nor the user has asked the command to end, and no lease is lost.
+    pub(super) fn is_undisturbed(&self) -> bool {
+        !self.is_stopping() && self.stop_reason.is_none() && self.end_request.is_none()
+    }
+
+    /// Ignores all further events of the leases.
+    pub(super) fn forget_leases(&mut self) {
+        self.deadlines = JointDeadline::default();
+        self.apply_deadline();
+    }
+
     fn is_stopping(&self) -> bool {
         self.phase != Phase::Running
     }

@@ -1,16 +1,16 @@
-//! Parses the options of a job in a crontab. Apart from those of the alarm, they are options of `dlock run`.
+//! Parses the options of a job in a crontab. Apart from `--overlap` and those of the alarm, they are options of `dlock run`.
 
 use std::ffi::OsString;
 
 use clap::builder::Resettable;
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Args as _, Command, FromArgMatches as _};
+use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
 use super::args::{Global, Run};
 use super::suggestions;
 
 /// The options that fit a job, by their long names.
-const FITTING: [&str; 19] = [
+const FITTING: [&str; 20] = [
     "alarm-after",
     "also",
     "attempts",
@@ -22,6 +22,7 @@ const FITTING: [&str; 19] = [
     "min-hold",
     "note",
     "on-lost",
+    "overlap",
     "replace",
     "report",
     "retry-after",
@@ -58,6 +59,7 @@ impl JobParser {
         let options = Global::augment_args(Run::augment_args(Command::new("run")));
         let options = options.mut_arg("command", |command| command.required_unless_present(Resettable::Reset));
         let options = options.args(["grace", "alarm-after"].map(|name| Arg::new(name).long(name).value_name("DUR")));
+        let options = options.arg(Arg::new("overlap").long("overlap").action(ArgAction::SetTrue));
         Self(options.args_override_self(true).disable_help_flag(true))
     }
 

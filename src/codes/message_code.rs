@@ -96,6 +96,7 @@ stable_ids! {
     OddLine "odd-line"
     JobStarted "job-started"
     JobOutput "job-output"
+    JobRunsOn "job-runs-on"
     JobSucceeded "job-succeeded"
     JobFailed "job-failed"
     JobRemoved "job-removed"

@@ -121,8 +121,8 @@ impl Agenda {
     /// Half-way to its next time, the job waits as usual. Otherwise a slow job would hold its keys for ever.
     pub(crate) fn ask_again(&mut self, calendar: &Calendar, now: HostTime) {
         self.next_look(calendar, now);
-        let Some(Occurrence { time, next }) = self.latest else { return };
-        let is_half_way = now.has_reached(time.after(next.since(time) / 2));
+        let Some(latest) = self.latest else { return };
+        let is_half_way = now.has_reached(latest.half_way());
         if !is_half_way && let Some(planned) = self.next_look.filter(|planned| *planned > now) {
             self.early_look = Some(EarlyLook { at: now, planned });
             self.look_at(now);

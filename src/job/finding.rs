@@ -16,7 +16,7 @@ const SHORTEST_INTERVAL: Duration = Duration::from_secs(2);
 /// What a look or a run has found out about a scheduled time.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
-    pub(super) occurrence: Occurrence,
+    pub(crate) occurrence: Occurrence,
     /// The fence of the last attempt or success for that time.
     pub(super) attempt: Option<Fence>,
     /// This is `None` if the time is settled.

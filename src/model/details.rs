@@ -63,6 +63,8 @@ pub(crate) struct Build {
 pub(crate) struct ExitDetails {
     /// Whether the command could not be started. The exit code is then that of dlock.
     pub(crate) is_not_started: bool,
+    /// Whether the command still ran when its job with `--overlap` released the key. The exit code is then 0.
+    pub(crate) has_run_on: bool,
     /// The scheduled time that the command has run for.
     pub(crate) occurrence: Option<Occurrence>,
 }
@@ -133,13 +135,18 @@ impl CommandExit {
     /// Reads the details from their stored form.
     pub(crate) fn details(&self) -> ExitDetails {
         let fields = &self.unknown;
-        ExitDetails { is_not_started: fields.contains_key("not_started"), occurrence: read(fields, "scheduled") }
+        ExitDetails {
+            is_not_started: fields.contains_key("not_started"),
+            has_run_on: fields.contains_key("ran_on"),
+            occurrence: read(fields, "scheduled"),
+        }
     }
 
     /// Writes the details in their stored form, in place of the earlier ones.
     pub(crate) fn with_details(mut self, new: ExitDetails) -> Self {
         let old = self.details();
         write(&mut self.unknown, "not_started", &old.is_not_started, &new.is_not_started);
+        write(&mut self.unknown, "ran_on", &old.has_run_on, &new.has_run_on);
         write(&mut self.unknown, "scheduled", &old.occurrence, &new.occurrence);
         self
     }

@@ -125,6 +125,13 @@ pub(crate) struct Occurrence {
     pub(crate) next: Timestamp,
 }
 
+impl Occurrence {
+    /// Returns the moment half-way to the next time.
+    pub(crate) fn half_way(self) -> Timestamp {
+        self.time.after(self.next.since(self.time) / 2)
+    }
+}
+
 /// A scheduled time between the two next to it. It tells which runs of another schedule count for that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Neighbours {

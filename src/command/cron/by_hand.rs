@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 
 use nix::unistd::dup2_stdin;
 
@@ -9,6 +10,7 @@ use super::file::CrontabFile;
 use super::job_options::Purpose;
 use super::job_process::Order;
 use super::jobs::{self, Job, Jobs};
+use super::tell::tell;
 use crate::cli::parser::JobParser;
 use crate::cli::{args, shorthands};
 use crate::codes::{MessageCode, log_warn};
@@ -42,6 +44,10 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
     run::with_report(report_file.as_deref(), job.key.as_str().as_ref(), |report| {
         let mut plan = Order::new(&jobs, job).plan(args, settings, report)?;
         plan.repeats = again;
+        if job.overlaps() {
+            let message = format!("'{}' runs on without its key", job.key);
+            plan.overlap = Some(Arc::new(move || tell(MessageCode::JobRunsOn, &message)));
+        }
         plan.has_store_of_crontab =
             jobs.overrides.names_store() && global.store.is_none() && global.store_file.is_none();
         let result = run::perform(plan, report);

@@ -1,5 +1,6 @@
 //! The end of the loop: after a first signal it waits for its jobs, and after a second one or `--stop-after` it stops them.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
@@ -63,6 +64,6 @@ impl Ending {
 }
 
 fn running_jobs(runs: &Runs) -> Option<String> {
-    let names: Vec<String> = runs.keys(true).map(|key| format!("'{key}'")).collect();
-    (!names.is_empty()).then(|| names.join(", "))
+    let names: BTreeSet<String> = runs.keys(true).map(|key| format!("'{key}'")).collect();
+    (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }

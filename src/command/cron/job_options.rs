@@ -18,7 +18,8 @@ pub(super) struct JobOptions {
     retry_after: String,
     store_timeout: Option<String>,
     replaces: bool,
-    /// These two are for the alarm. A run has no such options.
+    /// `dlock run` lacks these three options.
+    pub(super) overlaps: bool,
     pub(super) grace: Option<String>,
     pub(super) alarm_after: Option<String>,
     /// The options that `dlock cron` only passes on.
@@ -46,6 +47,7 @@ impl JobOptions {
             retry_after: "1m".into(),
             store_timeout: global.store_timeout.clone(),
             replaces: false,
+            overlaps: false,
             grace: None,
             alarm_after: None,
             others: Vec::new(),
@@ -57,10 +59,19 @@ impl JobOptions {
                 ("retry-after", Some(value)) => options.retry_after = value,
                 ("store-timeout", value) => options.store_timeout = value,
                 ("replace", _) => options.replaces = true,
+                ("overlap", _) => options.overlaps = true,
                 ("grace", value) => options.grace = value,
                 ("alarm-after", value) => options.alarm_after = value,
                 (name, value) => options.others.push(GivenOption { name, value }),
             }
+        }
+        if options.overlaps && options.replaces {
+            return Err("'--overlap' lets the last run go on, and '--replace' stops it; give only one of them".into());
+        }
+        if options.overlaps && options.others.iter().any(|option| option.name == "also") {
+            return Err(
+                "with '--overlap', the command would go on without the keys of '--also'; give only one of them".into(),
+            );
         }
         let has_retries = options.attempts.parse() != Ok(1_u32);
         if !has_retries && options.start_within.is_none() {

@@ -6,6 +6,7 @@ use std::ffi::{CStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
 
 use log::LevelFilter;
 use nix::sys::prctl;
@@ -42,6 +43,7 @@ const NAME: &CStr = c"lock-job";
 
 /// The message of the loop that follows the arguments. It has what no option can say.
 #[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct Order {
     /// The identity of the loop's store.
     pub(super) store: String,
@@ -50,6 +52,7 @@ pub(super) struct Order {
     pub(super) variables: Vec<(String, OsString)>,
     /// The finding for which the loop has started the run.
     pub(super) look: Option<Finding>,
+    pub(super) overlaps: bool,
     pub(super) has_prefix: bool,
     pub(super) has_alarm: bool,
     pub(super) is_quiet: bool,
@@ -65,6 +68,8 @@ pub(super) enum News {
     /// The command starts, unless the loop has sent [`Halt`] already.
     Starting,
     Found(Finding),
+    /// The attempt has ended as a success, and the command goes on without its key.
+    RanOn,
     /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
     Ended {
         finding: Option<Finding>,
@@ -86,10 +91,12 @@ pub(super) enum AttemptResult {
 }
 
 struct JobProcess {
-    channel: OwnedFd,
+    channel: Arc<OwnedFd>,
     output: Option<JobOutput>,
     /// When the command has started, and with which fence.
     started: Option<(BootInstant, Fence)>,
+    /// The words about its scheduled time, such as ` for 2027-01-04T03:00:00Z`.
+    attempt: String,
 }
 
 impl Order {
@@ -101,6 +108,7 @@ impl Order {
             zone: job.zone.clone(),
             variables,
             look: None,
+            overlaps: job.overlaps(),
             has_prefix: false,
             has_alarm: job.alarm.is_some(),
             is_quiet: false,
@@ -130,11 +138,13 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     let mut trouble = None;
     let mut failure = None;
     let mut finding = None;
+    let mut has_run_on = false;
     let result = run::with_report(report_file.as_deref(), key.as_ref(), |report| {
         let result = process.perform(args, global, order, report);
         let result = report.conclude(result);
         trouble = result.as_ref().err().map(Trouble::of);
         failure = result.as_ref().ok().and_then(|status| report.failure(*status));
+        has_run_on = report.has_run_on();
         let has_failed = process.started.is_some() && failure.is_some();
         finding = report.finding.map(|finding| if has_failed { finding.failed(host_time()) } else { finding });
         result
@@ -146,11 +156,14 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
     let attempt = process.started.map(|(started, fence)| {
         let took = messages::span(BootInstant::now().since(started));
         process.output.iter_mut().for_each(JobOutput::flush);
+        // Several commands of the job may run at once.
+        let which =
+            if has_run_on { format!("; it had started{}, and has run on", process.attempt) } else { String::new() };
         let Some(how) = failure else {
-            tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}"));
+            tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}{which}"));
             return AttemptResult::Succeeded;
         };
-        log_error!(JobFailed, "'{key}' has failed after {took}: {how}");
+        log_error!(JobFailed, "'{key}' has failed after {took}: {how}{which}");
         let output = process.output.as_ref().map(|output| alarm_text::of_output(&output.tail())).unwrap_or_default();
         AttemptResult::Failed { fence, output }
     });
@@ -167,7 +180,7 @@ impl JobProcess {
         let channel = io::stdin().as_fd().try_clone_to_owned()?;
         dup2_stdin(File::open("/dev/null")?)?;
         let (order, _) = channel::receive(&channel)?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((Self { channel, output: None, started: None }, order))
+        Ok((Self { channel: Arc::new(channel), output: None, started: None, attempt: String::new() }, order))
     }
 
     /// Takes the steps of a run.
@@ -178,17 +191,27 @@ impl JobProcess {
         order: Order,
         report: &mut RunReport,
     ) -> Result<ExitStatus, Stop> {
-        let Order { has_prefix, has_alarm, is_quiet, .. } = order;
+        let Order { overlaps, has_prefix, has_alarm, is_quiet, .. } = order;
         let name = args.key.to_string_lossy().into_owned();
-        let plan = order.plan(args, Settings::from_args(global)?, report)?;
+        let mut plan = order.plan(args, Settings::from_args(global)?, report)?;
         let mut supervision = if has_prefix || has_alarm {
-            let (output, supervision) = JobOutput::capture(has_prefix.then_some(name), || Supervision::start(&plan))?;
+            let (output, supervision) =
+                JobOutput::capture(has_prefix.then(|| name.clone()), || Supervision::start(&plan))?;
             self.output = Some(output);
             supervision
         } else {
             Supervision::start(&plan)?
         };
         supervision.stop_on(STOP_SIGNAL);
+        if overlaps {
+            let channel = Arc::clone(&self.channel);
+            let message = format!("'{name}' runs on without its key");
+            plan.overlap = Some(Arc::new(move || {
+                // A loop that has died needs no news.
+                let _ = channel::send(&channel, &News::RanOn, &[]);
+                tell(MessageCode::JobRunsOn, &message);
+            }));
+        }
         let mut run = Run::open_with(plan, supervision, report)?;
         run.step(Run::acquire)?;
         run.step(Run::admit)?;
@@ -200,7 +223,8 @@ impl JobProcess {
         run.step(Run::start)?;
         self.started = Some((BootInstant::now(), run.fence()));
         self.tell_loop(run.finding());
-        tell(MessageCode::JobStarted, &run.describe_start());
+        self.attempt = run.describe_attempt();
+        tell(MessageCode::JobStarted, &format!("'{name}' has started{}", self.attempt));
         self.output.iter_mut().for_each(JobOutput::begin);
         run.make_way();
         Ok(run.finish())

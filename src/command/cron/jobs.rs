@@ -358,6 +358,11 @@ impl Job {
         self.options.arguments(&self.key, &self.command, purpose)
     }
 
+    /// Returns whether it has `--overlap`.
+    pub(super) const fn overlaps(&self) -> bool {
+        self.options.overlaps
+    }
+
     /// Returns the text that its shell gets.
     pub(super) fn script(&self) -> Cow<'_, str> {
         self.command[2].to_string_lossy()

@@ -27,7 +27,17 @@ struct Process {
     key: Key,
     /// The channel, until the process has closed it.
     channel: Option<OwnedFd>,
-    has_started: bool,
+    stage: Stage,
+}
+
+/// How far a process has got.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The command has not started.
+    Asking,
+    Holding,
+    /// The command runs without the key. Its end says nothing about the job, which may have a later run.
+    RunningOn,
 }
 
 impl Runs {
@@ -48,7 +58,7 @@ impl Runs {
         command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| OF_JOB.contains(name)));
         // The loop waits for all its children in one place, because it may be process 1.
         let pid = Pid::from_raw(command.stdin(other_end).spawn()?.id().cast_signed());
-        self.0.push(Process { pid, key: job.key.clone(), channel: Some(channel), has_started: false });
+        self.0.push(Process { pid, key: job.key.clone(), channel: Some(channel), stage: Stage::Asking });
         Ok(())
     }
 
@@ -58,7 +68,7 @@ impl Runs {
 
     /// Returns the keys of the processes that have started their commands, or of those that have not.
     pub(super) fn keys(&self, has_started: bool) -> impl Iterator<Item = &Key> {
-        self.0.iter().filter(move |process| process.has_started == has_started).map(|process| &process.key)
+        self.0.iter().filter(move |process| (process.stage != Stage::Asking) == has_started).map(|process| &process.key)
     }
 
     pub(super) fn channels(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
@@ -74,7 +84,12 @@ impl Runs {
                     process.channel = None;
                     break;
                 };
-                process.has_started |= matches!(news, News::Starting);
+                match news {
+                    News::Starting => process.stage = Stage::Holding,
+                    News::RanOn => process.stage = Stage::RunningOn,
+                    News::Ended { .. } if process.stage == Stage::RunningOn => return false,
+                    News::Found(_) | News::Ended { .. } => {}
+                }
                 let has_ended = matches!(news, News::Ended { .. });
                 all.push((process.key.clone(), news));
                 if has_ended {
@@ -86,10 +101,10 @@ impl Runs {
         all
     }
 
-    /// Forgets a child that has died. Returns its key and whether its command had started, unless it has told of its end.
-    pub(super) fn remove(&mut self, pid: Pid) -> Option<(Key, bool)> {
+    /// Forgets a child that has died. Returns its key and its stage, unless it has told of its end.
+    pub(super) fn remove(&mut self, pid: Pid) -> Option<(Key, Stage)> {
         let process = self.0.swap_remove(self.0.iter().position(|process| process.pid == pid)?);
-        Some((process.key, process.has_started))
+        Some((process.key, process.stage))
     }
 
     /// Ends the processes that have not started their commands.
@@ -99,7 +114,10 @@ impl Runs {
             let _ = channel::send(channel, &Halt, &[]);
         }
         self.news();
-        self.0.iter().filter(|process| !process.has_started).for_each(|process| process.signal(Signal::SIGTERM));
+        self.0
+            .iter()
+            .filter(|process| process.stage == Stage::Asking)
+            .for_each(|process| process.signal(Signal::SIGTERM));
     }
 
     /// Stops all commands. They get SIGTERM, and SIGKILL after their `--kill-after`.

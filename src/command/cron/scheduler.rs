@@ -23,7 +23,7 @@ use super::probe::{Found, Health};
 use super::probes::{Outcome, Probes};
 use super::reload::{Reloaded, Watch};
 use super::reporter::{Condition, Reporter};
-use super::runs::Runs;
+use super::runs::{Runs, Stage};
 use super::state::{self, Awaited, State, States};
 use super::tell::tell;
 use crate::cli::args;
@@ -249,6 +249,7 @@ impl Scheduler<'_> {
                         self.end_attempt(&key, attempt);
                     }
                 }
+                News::RanOn => self.end_attempt(&key, AttemptResult::Succeeded),
                 News::Starting => {
                     self.pace.leave(&key);
                     self.states.entry(key).and_modify(|state| state.worked_at = Some(BootInstant::now()));
@@ -382,13 +383,13 @@ impl Scheduler<'_> {
                 &unanswered,
                 &Trouble::new(Code::Unreachable, format!("the look at the store has ended with {how}")),
             );
-            let Some((key, had_started)) = self.runs.remove(pid) else { continue };
-            if had_started || self.ending.is_none() {
+            let Some((key, stage)) = self.runs.remove(pid) else { continue };
+            if stage != Stage::Asking || self.ending.is_none() {
                 log_error!(JobFailed, "'{key}' has failed: its process has ended with {how}");
             }
-            if let Some(state) = self.states.get_mut(&key) {
+            if let Some(state) = self.states.get_mut(&key).filter(|_| stage != Stage::RunningOn) {
                 state.agenda.retry(host_time());
-                if had_started {
+                if stage == Stage::Holding {
                     state.note_result(&self.jobs.all[state.index], false);
                 }
             }

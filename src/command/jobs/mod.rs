@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use self::cells::word;
 use self::table::Layout;
-use super::view::json::{Item, SCHEMA, millis, report_with, time};
+use super::view::json::{Item, SCHEMA, add_ran_on, millis, report_with, time};
 use super::view::key_filter::{Gaps, KeyFilter, ReadResult};
 use super::view::scan::Reader;
 use super::view::{host_groups, job_state, messages, paused_keys};
@@ -165,7 +165,7 @@ impl<'a> Job<'a> {
         let run = self.run.as_ref();
         let ending = run.and_then(|run| run.end.as_ref()?.ending.as_ref());
         let schedule = self.state.schedule();
-        json!({
+        let mut object = json!({
             "key": self.key.as_str(),
             "state": word(self.standing),
             "started": run.map(|run| time(run.began)),
@@ -176,6 +176,8 @@ impl<'a> Job<'a> {
             "next": self.state.next_time().map(time),
             "schedule": schedule.map(|schedule| &schedule.expression),
             "time_zone": schedule.map(|schedule| &schedule.zone),
-        })
+        });
+        add_ran_on(&mut object, ending);
+        object
     }
 }

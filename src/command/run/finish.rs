@@ -3,9 +3,10 @@
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
+use super::overlap::{Overlap, Release};
 use super::report::{self, RunReport};
 use super::{Run, Supervision, start_error};
-use crate::child::{Outcome, Policy, StopReason};
+use crate::child::{Outcome, Policy, StopReason, Supervisor};
 use crate::codes::{MessageCode, log_error};
 use crate::command::lease::acquire;
 use crate::command::view::messages;
@@ -45,12 +46,27 @@ impl Run<'_> {
 
     /// Forwards signals to the command, and stops it if a lease is lost. Returns when it has ended.
     fn supervise(&mut self) -> Outcome {
+        let mut overlap = self.plan_overlap();
+        let mut release = None;
         let plan = &self.plan.options;
         let Supervision { guardian, events, .. } = &mut self.supervision;
-        let mut outcome = guardian.supervise(self.leases.deadlines().clone(), events, |verdict| match verdict {
-            StopReason::Lost(_, why) if guardian.has_failed() => announce_fault(plan, why, self.report),
-            _ => announce(plan, &self.leases, verdict, self.report),
-        });
+        let mut supervisor = Supervisor::new(guardian, self.leases.deadlines().clone());
+        let mut outcome = loop {
+            let until = overlap.as_ref().map(Overlap::wake_time);
+            let outcome = supervisor.run(events, until, |verdict| match verdict {
+                StopReason::Lost(_, why) if guardian.has_failed() => announce_fault(plan, why, self.report),
+                _ => announce(plan, &self.leases, verdict, self.report),
+            });
+            if let Some(outcome) = outcome {
+                break outcome;
+            }
+            release = overlap.as_ref().and_then(|overlap| overlap.release_if_due(&mut supervisor, &mut self.leases));
+            if release.is_some() {
+                overlap = None;
+                self.report.set_ran_on();
+            }
+        };
+        release.into_iter().for_each(Release::wait);
         self.report.set_command_status(outcome.status);
         // A run that waits for background work fails if that work is killed.
         if let Some(number) = guardian.background_signal()
@@ -59,6 +75,16 @@ impl Run<'_> {
             outcome.status = Some(Status::Killed(number));
         }
         outcome
+    }
+
+    fn plan_overlap(&mut self) -> Option<Overlap> {
+        let on_release = self.plan.overlap.take()?;
+        let details = ExitDetails { has_run_on: true, ..ExitDetails::default() };
+        let mut success = CommandExit { exit: Some(0), ..CommandExit::default() }.with_details(details);
+        if let Some(job) = &self.plan.job {
+            success = job.mark(success);
+        }
+        Some(Overlap::new(self.finding()?.occurrence, success, on_release))
     }
 }
 
@@ -69,7 +95,7 @@ fn command_exit(plan: &RunOptions, outcome: &Outcome, fault: Option<Code>, stopp
     if !outcome.started {
         let (code, _) = start_error::explain(&plan.program.name, Errno::from_raw(outcome.failed?));
         let exit = CommandExit { exit: Some(code.number().into()), ..CommandExit::default() };
-        return Some(exit.with_details(ExitDetails { is_not_started: true, occurrence: None }));
+        return Some(exit.with_details(ExitDetails { is_not_started: true, ..ExitDetails::default() }));
     }
     let cut_off = fault.or(outcome.verdict.as_ref().map(stop_code)).map(|code| code.number().into());
     let (exit, signal) = report::exit_and_signal(outcome.status);

@@ -15,6 +15,7 @@ mod job;
 mod job_messages;
 mod open;
 mod outage;
+mod overlap;
 mod plan;
 mod pool;
 mod report;

@@ -1,6 +1,7 @@
 //! The first step of a run: resolves its arguments. It finds their errors before dlock opens a store or starts a process.
 
 use super::job::{Job, JobOptions};
+use super::overlap::OnRelease;
 use super::pool::KeyPool;
 use super::{RunReport, advice, emptied_file};
 use crate::child::Environment;
@@ -37,6 +38,8 @@ pub(in crate::command) struct Plan {
     pub(super) variables: Environment,
     /// Whether a job that has succeeded runs once more, without counting for its schedule.
     pub(in crate::command) repeats: bool,
+    /// Whether the job has `--overlap`. The run calls this function once it has released the key of its running command.
+    pub(in crate::command) overlap: Option<OnRelease>,
     /// Whether the crontab itself has named the store, so that a run by hand cannot have another one.
     pub(in crate::command) has_store_of_crontab: bool,
 }
@@ -129,6 +132,7 @@ impl Plan {
             slips: Vec::new(),
             variables: Vec::new(),
             repeats: false,
+            overlap: None,
             has_store_of_crontab: false,
         })
     }

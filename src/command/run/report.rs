@@ -55,6 +55,8 @@ pub(in crate::command) struct RunReport {
     store: Option<String>,
     asked: Option<BootInstant>,
     granted: Option<(BootInstant, LeaseId, Fence)>,
+    /// When a job with `--overlap` has given up the key of its running command.
+    ran_on_since: Option<BootInstant>,
     /// The keys of `--also`, with their leases if the run got them.
     also: Vec<FurtherKey>,
     command: Option<Status>,
@@ -141,6 +143,15 @@ impl RunReport {
         self.holders = Some(holders.iter().map(|holder| hold_json(holder, now)).collect());
     }
 
+    /// Records that the command goes on without its key.
+    pub(super) fn set_ran_on(&mut self) {
+        self.ran_on_since = Some(BootInstant::now());
+    }
+
+    pub(in crate::command) const fn has_run_on(&self) -> bool {
+        self.ran_on_since.is_some()
+    }
+
     /// Records how the command ended, if that is known.
     pub(super) fn set_command_status(&mut self, status: Option<Status>) {
         self.command = status;
@@ -219,7 +230,7 @@ impl RunReport {
             "lease": self.granted.map(|(_, lease, _)| lease.short()),
             "fence": self.granted.map(|(_, _, fence)| fence),
             "waited_ms": self.asked.map(|asked| millis(granted.since(asked))),
-            "held_ms": self.granted.map(|_| millis(now.since(granted))),
+            "held_ms": self.granted.map(|_| millis(self.ran_on_since.unwrap_or(now).since(granted))),
             "exit": exit,
             "signal": signal,
             "command_exit": command_exit,
@@ -234,6 +245,9 @@ impl RunReport {
         }
         if let Some(attempt) = self.attempt {
             report["attempt"] = attempt.into();
+        }
+        if self.ran_on_since.is_some() {
+            report["ran_on"] = true.into();
         }
         if !self.also.is_empty() {
             add(&mut report, &json!({ "also": self.also.iter().map(also_json).collect::<Vec<_>>() }));

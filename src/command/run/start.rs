@@ -68,10 +68,9 @@ impl Run<'_> {
         self.report.finding
     }
 
-    /// Returns a message about the attempt that has started.
-    pub(in crate::command) fn describe_start(&self) -> String {
-        let attempt = self.plan.job.as_ref().and_then(Job::describe_attempt);
-        format!("'{}' has started{}", self.plan.options.request.key, attempt.unwrap_or_default())
+    /// Returns the end of a message that tells which attempt has started.
+    pub(in crate::command) fn describe_attempt(&self) -> String {
+        self.plan.job.as_ref().and_then(Job::describe_attempt).unwrap_or_default()
     }
 
     /// Returns the variables that tell the command about its lease, its job and its store.

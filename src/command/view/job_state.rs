@@ -82,6 +82,7 @@ pub(in crate::command) fn ending_words(end: &Event) -> String {
 pub(in crate::command) fn exit_words(ending: &CommandExit) -> Option<String> {
     match ending.exit {
         Some(0) if ending.stopped => Some("stopped by a signal".into()),
+        Some(0) if ending.details().has_run_on => Some("ran on".into()),
         Some(code) => Some(format!("exit {code}")),
         None => ending.signal.map(|number| format!("signal {number}")),
     }

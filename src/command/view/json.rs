@@ -8,7 +8,7 @@ use super::job_state::LastAttempt;
 use super::messages::system_time;
 use crate::job::{JobState, Success};
 use crate::model::{
-    Dismissal, Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter,
+    CommandExit, Dismissal, Event, EventKind, Holder, Mode, OwnerInfo, Record, RefusedRun, Terms, Timestamp, Waiter,
 };
 use crate::output;
 
@@ -93,8 +93,16 @@ pub(in crate::command) fn dismissal_json(dismissal: &Dismissal) -> Value {
 fn attempt_json(attempt: &LastAttempt) -> Value {
     let (exit, signal) = attempt.ending.map(|ending| (ending.exit, ending.signal)).unwrap_or_default();
     let mut object = json!({ "at": time(attempt.at), "result": attempt.result, "exit": exit, "signal": signal });
+    add_ran_on(&mut object, attempt.ending);
     add(&mut object, &info(attempt.info));
     object
+}
+
+/// Marks an object whose exit code 0 only means that the command has run on.
+pub(in crate::command) fn add_ran_on(object: &mut Value, ending: Option<&CommandExit>) {
+    if ending.is_some_and(|ending| ending.details().has_run_on) {
+        object["ran_on"] = true.into();
+    }
 }
 
 pub(in crate::command) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
@@ -160,6 +168,7 @@ pub(in crate::command) fn event_json(event: &Event) -> Value {
     if ending.stopped {
         object["stopped"] = true.into();
     }
+    add_ran_on(&mut object, Some(&ending));
     add(&mut object, &info(&event.info));
     object
 }

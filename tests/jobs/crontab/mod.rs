@@ -11,6 +11,7 @@ mod hosts_alarm;
 #[cfg(feature = "redis")]
 mod outage;
 mod output;
+mod overlap;
 mod released;
 mod reload;
 mod signals;

@@ -1,0 +1,141 @@
+//! Carries out the actions that [`State`] decides on while a command runs.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+
+use nix::libc;
+use nix::unistd::Pid;
+
+use super::message::GuardianMessage;
+use super::supervise::{Action, State};
+use super::waiting_signals::WaitingSignals;
+use super::{Guardian, News, Outcome, StopReason, release_stdio, warn_of_kill, warn_of_protected};
+use crate::clock::BootInstant;
+use crate::event::{ChildEvent, Event};
+use crate::event_loop::EventLoop;
+use crate::joint_deadline::JointDeadline;
+
+/// The supervision of a command, which the caller may interrupt.
+pub(crate) struct Supervisor<'a> {
+    guardian: &'a Guardian,
+    state: State,
+    actions: VecDeque<Action>,
+    waiting_signals: WaitingSignals,
+    command: Option<Pid>,
+    is_orphaned: bool,
+    /// Whether the guardian has refused to start the command.
+    is_refused: bool,
+    /// Whether dlock has killed a guardian that was late with a stop.
+    is_replaced: bool,
+}
+
+impl<'a> Supervisor<'a> {
+    /// Begins to supervise a command whose leases last until their `deadlines`.
+    pub(crate) fn new(guardian: &'a Guardian, deadlines: JointDeadline) -> Self {
+        let mut state = State::new(guardian.policy, deadlines, BootInstant::now());
+        state.stop_signal = guardian.stop_signal;
+        Self {
+            guardian,
+            state,
+            actions: VecDeque::new(),
+            waiting_signals: WaitingSignals::default(),
+            command: None,
+            is_orphaned: false,
+            is_refused: false,
+            is_replaced: false,
+        }
+    }
+
+    /// Does the same as [`Guardian::supervise`]. Returns `None` if the command has not ended `until` then.
+    pub(crate) fn run(
+        &mut self,
+        events: &mut EventLoop,
+        until: Option<BootInstant>,
+        mut announce: impl FnMut(&StopReason),
+    ) -> Option<Outcome> {
+        let guardian = self.guardian;
+        loop {
+            let signals = self.waiting_signals.take(&guardian.socket, self.actions.front());
+            if let Err(failure) = signals.iter().try_for_each(|message| guardian.send(message)) {
+                self.learn(News::SyscallFailed(failure));
+            }
+            let Some(action) = self.actions.pop_front() else {
+                let due = self.state.due().into_iter().chain(until).min();
+                let news = guardian.wait(events, due, !self.waiting_signals.is_empty());
+                let is_time = matches!(news, News::Time) && until.is_some_and(|until| until.left().is_zero());
+                self.learn(news);
+                if is_time && self.actions.is_empty() {
+                    return None;
+                }
+                continue;
+            };
+            match action {
+                Action::Announce(reason) => announce(&reason),
+                Action::Forward(signal) => self.waiting_signals.add(signal),
+                Action::SetDeadline(deadline) => self.send(&GuardianMessage::Deadline(guardian.kill_time(deadline))),
+                Action::Stop(kill_after) => self.send(&GuardianMessage::Stop(kill_after)),
+                Action::Kill => self.send(&GuardianMessage::Kill),
+                Action::KillGuardian => {
+                    self.is_replaced = true;
+                    guardian.kill();
+                }
+                Action::WarnOfProtected(pid) => warn_of_protected(Pid::from_raw(pid)),
+                Action::KillOrphans => self.kill_orphans(),
+                Action::Finish => return Some(self.finish()),
+            }
+        }
+    }
+
+    /// Returns whether the command runs, and neither dlock nor the user has asked it to end.
+    pub(crate) fn is_undisturbed(&self) -> bool {
+        self.command.is_some() && self.state.is_undisturbed()
+    }
+
+    /// Lets the command go on without its leases. The caller may release them afterwards.
+    pub(crate) fn forget_leases(&mut self) {
+        self.state.forget_leases();
+        self.send(&GuardianMessage::ForgetLeases);
+    }
+
+    fn learn(&mut self, news: News) {
+        if let News::Event(Event::Child(ChildEvent::Started(pid))) = news {
+            self.command = Some(Pid::from_raw(pid));
+            release_stdio();
+        }
+        self.is_refused |= matches!(news, News::NotStarted(_));
+        self.actions.extend(self.guardian.decide(&mut self.state, news));
+    }
+
+    fn send(&mut self, message: &GuardianMessage) {
+        if let Err(failure) = self.guardian.send(message) {
+            self.learn(News::SyscallFailed(failure));
+        }
+    }
+
+    fn kill_orphans(&mut self) {
+        let guardian = self.guardian;
+        // A guardian that has a reason not to start the command ends by itself.
+        let has_refused = self.command.is_none() && self.state.stop_reason.is_some();
+        let kills_work = self.state.has_work_left() && !has_refused && !guardian.has_failed();
+        // If dlock has killed a guardian that was late with a stop, the reason of that stop is the result.
+        self.is_orphaned = kills_work && !self.is_replaced;
+        if kills_work && guardian.policy.wait_for_background {
+            guardian.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
+        }
+        guardian.kill();
+        guardian.kill_orphans(&mut self.state, self.command, self.is_replaced);
+    }
+
+    fn finish(&mut self) -> Outcome {
+        let guardian = self.guardian;
+        guardian.command_may_run.store(false, Ordering::Relaxed);
+        if self.state.has_killed_overdue {
+            warn_of_kill(guardian.policy.kill_after);
+        }
+        let State { status, failed, .. } = self.state;
+        // After a failure or the death of the guardian, dlock may have missed the report of the start.
+        let may_have_started = self.is_orphaned || guardian.has_failed() && !self.is_refused;
+        let started = self.command.is_some() || may_have_started && failed.is_none();
+        Outcome { status, verdict: self.state.stop_reason.take(), failed, orphaned: self.is_orphaned, started }
+    }
+}
