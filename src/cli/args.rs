@@ -157,9 +157,12 @@ pub(crate) struct Cron {
     /// With --run: repeat a job that has succeeded
     #[arg(long, requires = "run")]
     pub(crate) again: bool,
-    /// Print the file with a name above each job that has none
+    /// Print the file with a name above each job that has none, and warn of the lines that need an edit
     #[arg(long, conflicts_with_all = ["dry_run", "run"])]
     pub(crate) add_names: bool,
+    /// With --add-names: print only the jobs of this user of a file like /etc/crontab, without the column of users
+    #[arg(long, value_name = "NAME", requires = "add_names", conflicts_with_all = ["dry_run", "run", "test_alarm"])]
+    pub(crate) user: Option<String>,
     /// Run each alarm command and recovery command once, with a test message
     #[arg(long, conflicts_with_all = ["dry_run", "run", "again", "add_names", "stop_after"])]
     pub(crate) test_alarm: bool,

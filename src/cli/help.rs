@@ -56,6 +56,8 @@ It gets a text on stdin. A job's '--grace DUR' changes the hour.
 With '--alarm-after DUR', a job may fail for that long without an alarm.
 DLOCK_RECOVERY runs when the job has succeeded again, or was dismissed.
 With 'DLOCK_HOSTS=shop 3', the alarm also runs if fewer than 3 hosts are left.
+With '--overlap', a job releases its key half-way to its next time, and goes on.
+A '~' for the minute or the hour is a value that depends on the name of the job.
 A job also takes these options of 'dlock run':
   --attempts --start-within --retry-after --time-zone --max-run --kill-after
   --also --replace --ignore-pause --ttl --min-hold --note --on-lost --report

@@ -95,6 +95,14 @@ impl JobParser {
         Ok(options)
     }
 
+    /// Returns the errors in `words` that [`Self::options`] refuses: those of each option, or else that of their combination.
+    pub(crate) fn errors(&mut self, words: &[String]) -> Vec<String> {
+        let Err(first) = self.options(words) else { return Vec::new() };
+        let each = words.chunk_by(|_, next| !next.starts_with("--")).filter_map(|option| self.options(option).err());
+        let all: Vec<String> = each.collect();
+        if all.contains(&first) { all } else { vec![first] }
+    }
+
     /// Parses a line that begins with `run`.
     pub(crate) fn parse(&mut self, line: &[OsString]) -> Result<(Run, Global), String> {
         let matches = self.matches(line)?;

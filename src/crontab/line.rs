@@ -1,9 +1,11 @@
 //! Parses one line of a crontab. No message quotes a value or a command, which may contain a secret.
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-use crate::job::Expression;
+use super::spread;
+use crate::job::{Expression, is_jenkins_hash};
 
 pub(super) const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
@@ -23,9 +25,18 @@ pub(super) enum Line<'a> {
     /// The comment that names a job, with the text after its mark.
     Name(&'a [u8]),
     Variable(String, OsString),
-    /// A line that begins like a schedule. It has that schedule and a command, or an error.
-    Job(Result<(String, OsString), String>),
+    Job(JobLine),
     Invalid(&'static str),
+}
+
+/// A line that begins like a schedule.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct JobLine {
+    /// This is `None` if the line has errors.
+    pub(super) schedule: Option<String>,
+    /// This is empty if it is not known where the command begins.
+    pub(super) command: OsString,
+    pub(super) errors: Vec<String>,
 }
 
 /// Returns the lines of a text, each with its line end.
@@ -35,8 +46,7 @@ pub(super) fn split(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 impl<'a> Line<'a> {
     pub(super) fn parse(raw: &'a [u8]) -> Self {
-        let line = raw.strip_suffix(b"\n").unwrap_or(raw);
-        let line = line.strip_suffix(b"\r").unwrap_or(line).trim_ascii_start();
+        let line = without_end(raw).trim_ascii_start();
         if line.contains(&b'\r') || line.contains(&0) {
             return Self::Invalid(
                 "the line has a carriage return or a zero byte; save the file as plain text in UTF-8",
@@ -45,7 +55,7 @@ impl<'a> Line<'a> {
         if let Some(comment) = line.strip_prefix(b"#") {
             return match comment.trim_ascii_start().split_at_checked(NAME_MARK.len()) {
                 Some((mark, text)) if mark.eq_ignore_ascii_case(NAME_MARK) => Self::Name(text),
-                _ if comment.iter().find(|byte| !b"# \t".contains(byte)).is_some_and(begins_job) => Self::FormerJob,
+                _ if begins_job(uncommented(comment)) => Self::FormerJob,
                 _ => Self::Comment,
             };
         }
@@ -57,7 +67,7 @@ impl<'a> Line<'a> {
                     "a value that begins with a quote must end with that quote; move a comment to a line of its own",
                 ),
             },
-            (Some(first), _) if begins_job(first) => Self::Job(job(line)),
+            _ if begins_job(line) => Self::Job(job(line)),
             (Some(b'"' | b'\''), _) => Self::Invalid("the line begins with a quote; write a variable as 'NAME=VALUE'"),
             _ if first_word(line).0 == b"export" => Self::Invalid("a crontab has no 'export'; write 'NAME=VALUE'"),
             _ => Self::Invalid(
@@ -67,9 +77,30 @@ impl<'a> Line<'a> {
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "its callers have a reference")]
-const fn begins_job(first: &u8) -> bool {
-    matches!(first, b'0'..=b'9' | b'*' | b'@')
+/// Returns whether a line is a valid job that is commented out. Prose may begin with a number, too.
+pub(super) fn is_valid_former_job(raw: &[u8]) -> bool {
+    matches!(Line::parse(uncommented(raw)), Line::Job(job) if job.schedule.is_some())
+}
+
+/// Returns the line of a job without the first word of its command.
+pub(super) fn without_user(raw: &[u8]) -> Vec<u8> {
+    let line = without_end(raw);
+    let (_, command) = split_schedule(line.trim_ascii_start());
+    [&line[..line.len() - command.len()], first_word(command).1, &raw[line.len()..]].concat()
+}
+
+fn without_end(raw: &[u8]) -> &[u8] {
+    let line = raw.strip_suffix(b"\n").unwrap_or(raw);
+    line.strip_suffix(b"\r").unwrap_or(line)
+}
+
+fn uncommented(text: &[u8]) -> &[u8] {
+    &text[text.iter().take_while(|byte| b"# \t".contains(byte)).count()..]
+}
+
+fn begins_job(line: &[u8]) -> bool {
+    matches!(line.first(), Some(b'0'..=b'9' | b'*' | b'@' | b'~'))
+        || str::from_utf8(first_word(line).0).is_ok_and(is_jenkins_hash)
 }
 
 /// Returns the name of a variable and the text after its `=`, if the line sets one.
@@ -91,35 +122,41 @@ fn value(text: &[u8]) -> Option<&[u8]> {
     })
 }
 
-/// Returns the schedule and the command of a job.
-fn job(line: &[u8]) -> Result<(String, OsString), String> {
+/// Parses the line of a job, and finds all its errors.
+fn job(line: &[u8]) -> JobLine {
+    let (fields, rest) = split_schedule(line);
+    let schedule = fields.join(" ");
+    let refuse = |error: &str| JobLine { schedule: None, command: OsString::new(), errors: vec![error.into()] };
+    let mut errors = if schedule.eq_ignore_ascii_case("@reboot") {
+        vec!["'@reboot' has no time that hosts could share; start that command with the host, as a service".into()]
+    } else if fields.len() > 5 {
+        vec!["the schedule has six fields or more; give five, without seconds and years".into()]
+    } else if schedule.contains('\u{a0}') {
+        return refuse("the schedule has a no-break space (U+00A0); separate its fields with blanks");
+    } else if rest.is_empty() {
+        return refuse("the line has too few words; write five time fields, and then the command");
+    } else if fields.iter().any(|field| field.contains(['=', ':'])) {
+        return refuse("the schedule has too few fields; give five before the command");
+    } else {
+        // The key only selects among valid values.
+        let resolved = spread::resolve(&schedule, "");
+        Expression::errors(&resolved).iter().map(|error| error.replace(&resolved, &schedule)).collect()
+    };
+    let command = OsString::from_vec(command(rest, &mut errors));
+    JobLine { schedule: errors.is_empty().then_some(schedule), command, errors }
+}
+
+/// Returns the fields of a schedule, with any beyond the fifth, and the text after them.
+fn split_schedule(line: &[u8]) -> (Vec<Cow<'_, str>>, &[u8]) {
+    let count = if line.starts_with(b"@") { 1 } else { 5 };
     let mut fields = Vec::new();
     let mut rest = line;
-    for _ in 0..if line.starts_with(b"@") { 1 } else { 5 } {
+    while fields.len() < count || (5..7).contains(&fields.len()) && is_field(first_word(rest).0) {
         let (field, after) = first_word(rest);
         fields.push(String::from_utf8_lossy(field));
         rest = after;
     }
-    let schedule = fields.join(" ");
-    if schedule.eq_ignore_ascii_case("@reboot") {
-        return Err(
-            "'@reboot' has no time that hosts could share; start that command with the host, as a service".into()
-        );
-    }
-    if fields.len() > 1 && is_field(first_word(rest).0) {
-        return Err("the schedule has six fields or more; give five, without seconds and years".into());
-    }
-    if schedule.contains('\u{a0}') {
-        return Err("the schedule has a no-break space (U+00A0); separate its fields with blanks".into());
-    }
-    if rest.is_empty() {
-        return Err("the line has too few words; write five time fields, and then the command".into());
-    }
-    if fields.iter().any(|field| field.contains(['=', ':'])) {
-        return Err("the schedule has too few fields; give five before the command".into());
-    }
-    Expression::parse(&schedule)?;
-    Ok((schedule, OsString::from_vec(command(rest)?)))
+    (fields, rest)
 }
 
 /// Returns the first word of a text, and the text after its blanks.
@@ -137,27 +174,27 @@ fn is_field(word: &[u8]) -> bool {
 }
 
 /// Returns the text that cron passes to the shell. A backslash before `%` or before another backslash is removed.
-fn command(text: &[u8]) -> Result<Vec<u8>, String> {
-    if text.len() > MAX_COMMAND {
-        return Err(format!("the command is longer than {MAX_COMMAND} bytes; put it into a script"));
-    }
+fn command(text: &[u8], errors: &mut Vec<String>) -> Vec<u8> {
     let mut command = Vec::new();
+    if text.len() > MAX_COMMAND {
+        errors.push(format!("the command is longer than {MAX_COMMAND} bytes; put it into a script"));
+        return command;
+    }
+    let mut has_percent = false;
     let mut bytes = text.iter().copied().peekable();
     while let Some(byte) = bytes.next() {
-        match byte {
-            b'%' => {
-                return Err("cron ends a command at '%'; write '\\%', and pass input to the command with a pipe".into());
-            }
-            b'\\' => command.push(bytes.next_if(|next| b"%\\".contains(next)).unwrap_or(byte)),
-            _ => command.push(byte),
-        }
+        has_percent |= byte == b'%';
+        command.push(bytes.next_if(|next| byte == b'\\' && b"%\\".contains(next)).unwrap_or(byte));
     }
-    Ok(command)
+    if has_percent {
+        errors.push("cron ends a command at '%'; write '\\%', and pass input to the command with a pipe".into());
+    }
+    command
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Line;
+    use super::{JobLine, Line};
 
     #[test]
     fn a_value_is_read_as_cron_reads_it() {
@@ -191,7 +228,8 @@ mod tests {
             ("0 3 * * * /1/2", "/1/2"),
             ("0 3 * * * w", "w"),
         ] {
-            assert_eq!(Line::parse(line.as_bytes()), Line::Job(Ok(("0 3 * * *".into(), command.into()))), "{line}");
+            let job = JobLine { schedule: Some("0 3 * * *".into()), command: command.into(), errors: Vec::new() };
+            assert_eq!(Line::parse(line.as_bytes()), Line::Job(job), "{line}");
         }
     }
 
@@ -211,9 +249,14 @@ mod tests {
             ("0 3 * * /bin/job now", "invalid weekday '/bin/job'"),
             ("0 3 * * TOKEN=secret job", "too few fields"),
             ("*/90 * * * * job", "a step of at most 60"),
+            ("H/15 * * * * job", "write '~'"),
+            ("~ 3 ~ * * job", "month '~' in the schedule '~ 3 ~ * *'; '~' works only in the minute and the hour"),
         ] {
             let parsed = Line::parse(line.as_bytes());
-            assert!(matches!(&parsed, Line::Job(Err(message)) if message.contains(reason)), "{line}: {parsed:?}");
+            assert!(
+                matches!(&parsed, Line::Job(job) if job.errors.len() == 1 && job.errors[0].contains(reason)),
+                "{line}: {parsed:?}"
+            );
         }
     }
 }

@@ -2,19 +2,27 @@
 //!
 //! The text need not be UTF-8, because cron passes bytes on.
 
+pub(crate) mod calls;
+pub(crate) mod conversion;
 mod line;
+mod name_words;
 mod names;
+pub(crate) mod spread;
+mod tokens;
+pub(crate) mod wrappers;
 
-use std::ffi::OsString;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 
-use self::line::Line;
-pub(crate) use self::names::add_names;
+use self::line::{JobLine, Line};
 
 /// What a crontab says.
 #[derive(Debug, Default)]
 pub(crate) struct Crontab {
     pub(crate) entries: Vec<Entry>,
     pub(crate) variables: Vec<Variable>,
+    /// Whether a job is commented out.
+    pub(crate) has_former_job: bool,
     /// The lines that dlock cannot run.
     pub(crate) errors: Vec<Remark>,
     /// The lines that are probably not meant as they are read.
@@ -25,7 +33,10 @@ pub(crate) struct Crontab {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) line: usize,
-    pub(crate) schedule: String,
+    /// The line of the comment with its name, or else its own line.
+    pub(crate) name_line: usize,
+    /// The schedule, which may have `~`. It is `None` if the line has an error.
+    pub(crate) schedule: Option<String>,
     /// The text that the shell gets.
     pub(crate) command: OsString,
     /// The name and the options in the comment above the line. There are none if that has an error.
@@ -57,30 +68,36 @@ const STRAY_NAME: &str = "this name belongs to no job; move it directly above th
 impl Crontab {
     /// Parses the text of a file. A line with an error does not hide the others.
     pub(crate) fn parse(text: &[u8]) -> Self {
+        Self::of_lines((1..).zip(line::split(text)))
+    }
+
+    /// Parses lines with their numbers.
+    fn of_lines<'a>(lines: impl Iterator<Item = (usize, &'a [u8])>) -> Self {
         let mut crontab = Self::default();
         let mut comment = None;
-        for (number, raw) in (1..).zip(line::split(text)) {
+        for (number, raw) in lines {
             let line = Line::parse(raw);
             let above = comment.take();
             // A job that is commented out keeps its name.
-            if above.is_some() && !matches!(line, Line::Job(_) | Line::FormerJob) {
-                crontab.warnings.push(Remark::new(number - 1, STRAY_NAME));
+            if let Some((name_line, _)) = above.filter(|_| !matches!(line, Line::Job(_) | Line::FormerJob)) {
+                crontab.warnings.push(Remark::new(name_line, STRAY_NAME));
             }
             match line {
-                Line::Blank | Line::Comment | Line::FormerJob => {}
-                Line::Name(text) => comment = Some(text),
+                Line::Blank => {}
+                Line::Comment | Line::FormerJob => {
+                    crontab.has_former_job =
+                        crontab.has_former_job || above.is_some() || line::is_valid_former_job(raw);
+                }
+                Line::Name(text) => comment = Some((number, text)),
                 Line::Variable(name, _) if name == "LOGNAME" => {
                     crontab.warnings.push(Remark::new(number, "a crontab cannot set LOGNAME; set it in the command"));
                 }
                 Line::Variable(name, value) => crontab.variables.push(Variable { line: number, name, value }),
-                Line::Job(job) => {
-                    let words = crontab.words(above, number);
-                    match job {
-                        Ok((schedule, command)) => {
-                            crontab.entries.push(Entry { line: number, schedule, command, words });
-                        }
-                        Err(message) => crontab.errors.push(Remark::new(number, message)),
-                    }
+                Line::Job(JobLine { schedule, command, errors }) => {
+                    let name_line = above.map_or(number, |(name_line, _)| name_line);
+                    let words = crontab.words(above.map(|(_, text)| text), name_line);
+                    crontab.entries.push(Entry { line: number, name_line, schedule, command, words });
+                    crontab.errors.extend(errors.into_iter().map(|message| Remark::new(number, message)));
                 }
                 Line::Invalid(message) => crontab.errors.push(Remark::new(number, message)),
             }
@@ -88,13 +105,13 @@ impl Crontab {
         crontab
     }
 
-    /// Returns the words of the comment above the job in a `line`, or notes an error.
+    /// Returns the words of the comment with the name of a job, or notes an error.
     fn words(&mut self, comment: Option<&[u8]>, line: usize) -> Vec<String> {
         let words = match comment.map(split_words) {
             None => Err(Remark::new(line, NO_NAME)),
-            Some(Err(message)) => Err(Remark::new(line - 1, message)),
+            Some(Err(message)) => Err(Remark::new(line, message)),
             Some(Ok(words)) if words.first().is_none_or(|name| name.starts_with('-')) => {
-                Err(Remark::new(line - 1, "the name of the job is missing; write '# dlock: NAME [OPTIONS]'"))
+                Err(Remark::new(line, "the name of the job is missing; write '# dlock: NAME [OPTIONS]'"))
             }
             Some(Ok(words)) => Ok(words),
         };
@@ -106,6 +123,37 @@ impl Remark {
     pub(crate) fn new(line: usize, message: impl Into<String>) -> Self {
         Self { line, message: message.into(), further_lines: Vec::new() }
     }
+
+    /// Joins the remarks that have the same message, and sorts the result by lines.
+    pub(crate) fn join(mut remarks: Vec<Self>) -> Vec<Self> {
+        remarks.sort_by(|one, other| (&one.message, one.line).cmp(&(&other.message, other.line)));
+        remarks.dedup();
+        remarks.dedup_by(|later, first| {
+            let is_same = later.message == first.message;
+            if is_same {
+                first.further_lines.extend([later.line].iter().chain(&later.further_lines));
+            }
+            is_same
+        });
+        remarks.sort();
+        remarks
+    }
+}
+
+/// Returns the values that the `variables` have in a `line`.
+pub(crate) fn variables_above(variables: &[Variable], line: usize) -> BTreeMap<&str, &OsStr> {
+    let above = variables.iter().take_while(|variable| variable.line < line);
+    above.map(|variable| (&*variable.name, &*variable.value)).collect()
+}
+
+/// Returns the shell of a job that has these `variables`.
+pub(crate) fn shell<'a>(variables: &BTreeMap<&str, &'a OsStr>) -> &'a OsStr {
+    variables.get("SHELL").copied().filter(|shell| !shell.is_empty()).unwrap_or("/bin/sh".as_ref())
+}
+
+/// Returns whether a `list` has a `word` between its blanks.
+pub(crate) fn is_in(list: &str, word: &str) -> bool {
+    list.split_whitespace().any(|known| known == word)
 }
 
 /// Splits a name and its options into words, with the quotes of a shell. Nothing is expanded.

@@ -39,13 +39,8 @@ impl Expression {
         }
         let fields: Vec<&str> = text.split_whitespace().collect();
         let text = fields.join(" ");
-        for (Field { name, max_step, .. }, field) in FIELDS.iter().zip(&fields) {
-            let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
-            if steps.any(|step| step > *max_step) {
-                return Err(format!(
-                    "invalid {name} '{field}' in the schedule '{text}'; use a step of at most {max_step}"
-                ));
-            }
+        if let Some(error) = (0..FIELDS.len()).find_map(|index| step_error(&text, &fields, index)) {
+            return Err(error);
         }
         let is_open = |index: usize| fields.get(index).is_some_and(|field| field.starts_with('*'));
         // For cron, a day field that begins with '*' is not given, even if it has a step.
@@ -57,6 +52,15 @@ impl Expression {
             return Err(format!("the schedule '{text}' never occurs; check the day of the month and the month"));
         }
         Ok(expression)
+    }
+
+    /// Returns an error for each invalid field, or else the error of [`Self::parse`].
+    pub(crate) fn errors(text: &str) -> Vec<String> {
+        let Err(first) = Self::parse(text) else { return Vec::new() };
+        let fields: Vec<&str> = text.split_whitespace().collect();
+        let error = |index| step_error(text, &fields, index).or_else(|| field_error(text, &fields, index));
+        let all: Vec<String> = (0..FIELDS.len()).filter_map(error).collect();
+        if all.is_empty() || text.len() > MAX_LENGTH { vec![first] } else { all }
     }
 
     /// Returns the first matching time of the wall clock that is not before `start`.
@@ -83,24 +87,42 @@ fn syntax_error(text: &str, fields: &[&str]) -> String {
     if text.starts_with('@') {
         return format!("unknown schedule '{text}'; use @hourly, @daily, @weekly, @monthly, @yearly or five fields");
     }
-    let is_invalid = |index: &usize| {
-        let mut alone = ["*"; FIELDS.len()];
-        alone[*index] = fields[*index];
-        parser(false).parse(&alone.join(" ")).is_err()
-    };
-    match (0..FIELDS.len()).find(|index| fields.len() == FIELDS.len() && is_invalid(index)) {
-        Some(index) => {
-            let Field { name, values, .. } = &FIELDS[index];
-            let field = fields[index];
-            format!(
-                "invalid {name} '{field}' in the schedule '{text}'; use '*' or {values}, with lists, rising ranges \
-                 and steps"
-            )
-        }
-        None => format!(
+    (0..FIELDS.len()).find_map(|index| field_error(text, fields, index)).unwrap_or_else(|| {
+        format!(
             "the schedule '{text}' needs five fields, not {}: minute, hour, day of the month, month and weekday, as in \
              '0 3 * * *'",
             fields.len()
-        ),
-    }
+        )
+    })
+}
+
+/// Returns an error if the field with this `index` has a step that is too long.
+fn step_error(text: &str, fields: &[&str], index: usize) -> Option<String> {
+    let Field { name, max_step, .. } = FIELDS[index];
+    let field = fields.get(index)?;
+    let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+    let is_too_long = steps.any(|step| step > max_step);
+    is_too_long.then(|| format!("invalid {name} '{field}' in the schedule '{text}'; use a step of at most {max_step}"))
+}
+
+/// Returns an error if there are five fields, and the one with this `index` is invalid.
+fn field_error(text: &str, fields: &[&str], index: usize) -> Option<String> {
+    let Field { name, values, .. } = FIELDS[index];
+    let field = *fields.get(index).filter(|_| fields.len() == FIELDS.len())?;
+    let mut alone = ["*"; FIELDS.len()];
+    alone[index] = field;
+    parser(false).parse(&alone.join(" ")).err()?;
+    let remedy = if is_jenkins_hash(field) {
+        "for Jenkins's 'H', write '~' or '0~29' in the minute or the hour of a line of 'dlock cron'".into()
+    } else if field.contains('~') && !field.starts_with("~/") {
+        "'~' works only in the minute and the hour of a line of 'dlock cron', alone or with a rising range such as '0~29'".into()
+    } else {
+        format!("use '*' or {values}, with lists, rising ranges and steps")
+    };
+    Some(format!("invalid {name} '{field}' in the schedule '{text}'; {remedy}"))
+}
+
+/// Returns whether a field has the form `H`, `H/15` or `H(0-29)`.
+pub(crate) fn is_jenkins_hash(field: &str) -> bool {
+    field.strip_prefix('H').is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '(', ',']))
 }

@@ -50,7 +50,7 @@ pub(crate) use self::alarm::{Alarm, AlarmRule, MARGIN, Reason};
 pub(crate) use self::calendar::Calendar;
 pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
-pub(crate) use self::expression::Expression;
+pub(crate) use self::expression::{Expression, is_jenkins_hash};
 pub(crate) use self::finding::Finding;
 pub(crate) use self::hosts::{HostEntry, HostGroup, HostState};
 pub(crate) use self::look::Look;

@@ -65,11 +65,6 @@ pub(crate) fn directories(script: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns the names of the programs and scripts that a line of shell runs.
-pub(crate) fn in_script(script: &str) -> Vec<&str> {
-    programs(&["sh", "-c", script])
-}
-
 /// Returns the names of the programs and scripts that a command runs.
 fn programs<'a>(words: &[&'a str]) -> Vec<&'a str> {
     paths(words).into_iter().map(file_name).collect()

@@ -9,7 +9,8 @@ use nix::unistd::dup2_stdin;
 use super::file::CrontabFile;
 use super::job_options::Purpose;
 use super::job_process::Order;
-use super::jobs::{self, Job, Jobs};
+use super::jobs::{Job, Jobs};
+use super::reader;
 use super::tell::tell;
 use crate::cli::parser::JobParser;
 use crate::cli::{args, shorthands};
@@ -22,7 +23,7 @@ use crate::output::{self, Level};
 
 /// Runs the job with this `name`. A job that has succeeded runs only `again`.
 pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Global) -> Result<ExitStatus, ExitError> {
-    let jobs = match jobs::load(file, &file.read()?, global) {
+    let jobs = match reader::load(file, &file.read()?, global) {
         Ok((jobs, _)) => jobs,
         Err(status) => return Ok(status),
     };

@@ -7,16 +7,17 @@ use std::path::{Path, PathBuf};
 
 use super::file::CrontabFile;
 use super::hosts_line::HostsLine;
-use super::jobs::{self, Job, Jobs};
+use super::jobs::{Job, Jobs};
 use super::outage::about_record;
-use super::records;
+use super::reader::{self, Reading};
 use super::variables::{ALARM, RECOVERY};
+use super::{advice, records, user_column};
 use crate::child::Program;
 use crate::cli::args;
 use crate::command::run::{Search, check_program, check_report_file};
 use crate::command::view::messages;
 use crate::command::{open, print, report_error, retry};
-use crate::crontab::Remark;
+use crate::crontab::{self, Crontab, Remark, variables_above};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{Agenda, Clocks, Look, Timetable};
@@ -39,40 +40,29 @@ const NARROWING: [Narrowing; 3] =
 
 /// Prints all errors, or else the store and the jobs. Returns the code of the first fault: in the file, the store or a command.
 pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitStatus, ExitError> {
-    let reading = jobs::read(&file.read()?, global, None);
-    file.report(&reading.warnings, Level::Warn);
-    let mut errors = reading.errors;
+    let crontab = Crontab::parse(&file.read()?);
+    let Reading { jobs, has_store, mut errors, mut warnings, .. } = reader::read(&crontab, global, None);
+    let faults = Vec::from_iter(check_commands(&crontab, &jobs).into_iter().chain(check_alarms(&jobs)));
     let mut codes = Vec::from_iter((!errors.is_empty()).then_some(Code::Config));
-    let Some(jobs) = reading.jobs else {
-        file.report(&errors, Level::Error);
-        return Ok(Code::Config.into());
-    };
-    file.warn_of_readers(&jobs.overrides);
-    let table = ask_store(&jobs);
-    codes.extend(table.as_ref().err().map(|error| error.code));
-    let known_errors = errors.len();
-    for job in &jobs.all {
-        // A user column has its own error.
-        if errors[..known_errors].binary_search_by_key(&job.number, |error| error.line).is_err()
-            && let Err(fault) = check_command(&jobs, job)
-        {
-            errors.push(Remark::new(job.number, fault.error.to_string()));
-            codes.push(fault.code);
-        }
-    }
-    for (line, fault) in check_alarms(&jobs) {
-        errors.push(Remark::new(line, fault.error.to_string()));
-        codes.push(fault.code);
-    }
+    errors.extend(faults.iter().map(|(line, fault)| Remark::new(*line, fault.error.to_string())));
+    warnings.extend(Remark::join(advice::find(&crontab, &jobs, &errors)));
+    warnings.sort();
+    file.report(&warnings, Level::Warn);
+    let table = has_store.then(|| {
+        file.warn_of_readers(&jobs.overrides);
+        ask_store(&jobs)
+    });
+    codes.extend(table.as_ref().and_then(|table| table.as_ref().err()).map(|error| error.code));
+    codes.extend(faults.iter().map(|(_, fault)| fault.code));
     errors.sort();
     file.report(&errors, Level::Error);
     match table {
-        Err(error) => drop(report_error(&error)),
-        Ok(_) if !errors.is_empty() => {}
-        Ok(table) => {
+        Some(Err(error)) => drop(report_error(&error)),
+        Some(Ok(table)) if errors.is_empty() => {
             let store = output::escape(&output::redact(&jobs.settings.store.value.identity()));
             print(&format!("store: {store}\n{}{}", describe_hosts(&jobs), table.render(Terminal::of(Stream::Stdout))))?;
         }
+        _ => {}
     }
     Ok(codes.first().map_or(ExitStatus::OK, |code| (*code).into()))
 }
@@ -123,32 +113,47 @@ fn row(job: &Job, record: &Record, clocks: Clocks) -> [String; COLUMNS.len()] {
     ]
 }
 
-/// Fails if the command of a job cannot be started, or if its report cannot be written.
-fn check_command(jobs: &Jobs, job: &Job) -> Result<(), ExitError> {
-    job.report.as_deref().map(check_report_file).transpose()?;
-    check_text(jobs, job, job.command[2].clone())
+/// Returns the lines whose command cannot be started, or whose report cannot be written. That includes lines with other errors.
+fn check_commands(crontab: &Crontab, jobs: &Jobs) -> Vec<(usize, ExitError)> {
+    let mut faults = Vec::new();
+    for job in &jobs.all {
+        faults.extend(job.report.as_deref().and_then(|file| check_report_file(file).err()).map(|it| (job.number, it)));
+    }
+    for entry in &crontab.entries {
+        let variables = variables_above(&crontab.variables, entry.line);
+        // A user column has its own error.
+        if user_column::error(entry, &variables).is_none() {
+            faults.extend(check_text(&variables, entry.command.clone()).err().map(|fault| (entry.line, fault)));
+        }
+    }
+    faults.sort_by_key(|(line, _)| *line);
+    faults
 }
 
 /// Returns the lines whose alarm command or recovery command cannot be started for one of their jobs.
 fn check_alarms(jobs: &Jobs) -> BTreeMap<usize, ExitError> {
     let fault = |job: &Job, variable: &str| {
-        let fault = check_text(jobs, job, job.notifier(variable == RECOVERY)?.into()).err()?;
+        let fault = check_text(&jobs.variables_of(job), job.notifier(variable == RECOVERY)?.into()).err()?;
         Some((jobs.line_of(variable, job)?, fault))
     };
     jobs.all.iter().flat_map(|job| [fault(job, ALARM), fault(job, RECOVERY)]).flatten().collect()
 }
 
-/// Fails if the shell of a job, or the first program in a `text` for that shell, cannot be started.
-fn check_text(jobs: &Jobs, job: &Job, text: OsString) -> Result<(), ExitError> {
-    let variables = jobs.variables_of(job);
+/// Fails if the shell of a job with these `variables`, or the first program in a `text` for that shell, cannot be started.
+fn check_text(variables: &BTreeMap<&str, &OsStr>, text: OsString) -> Result<(), ExitError> {
     let value_of = |name: &str| variables.get(name).map(OsString::from).or_else(|| env::var_os(name));
-    let [shell, option, _] = job.command.clone();
     let search = Search::with(value_of);
     // Users put a whole command into quotes, which makes it the name of a program.
     if let Some(text) = text.to_str().filter(|text| text.starts_with(['"', '\'']) && !text.contains(['$', '`']))
         && let Some([name]) = shlex::split(text).as_deref()
     {
-        check_program(&Program { name: name.into(), args: Vec::new() }, &search)?;
+        let explain = |fault: ExitError| match fault.code {
+            Code::NotFound if name.contains(' ') => {
+                ExitError::new(fault.code, format!("cannot find the command '{name}': {}", advice::QUOTED))
+            }
+            _ => fault,
+        };
+        check_program(&Program { name: name.into(), args: Vec::new() }, &search).map_err(explain)?;
     }
     if text.as_encoded_bytes().starts_with(b"{{") {
         return Err(ExitError::new(Code::NotFound, "the command begins with '{{'; fill in the template"));
@@ -157,7 +162,7 @@ fn check_text(jobs: &Jobs, job: &Job, text: OsString) -> Result<(), ExitError> {
         Some(text) => first_command(text, &value_of)?.into(),
         None => text,
     };
-    check_program(&Program { name: shell, args: vec![option, text] }, &search).map(drop)
+    check_program(&Program { name: crontab::shell(variables).into(), args: vec!["-c".into(), text] }, &search).map(drop)
 }
 
 /// Returns a line of shell without a first `cd DIR &&`, and with the whole path of the program after that.

@@ -48,7 +48,15 @@ fn checksum(entries: &[Entry], variables: &[Variable]) -> u16 {
             variable.map(|variable| variable.value.to_string_lossy()).unwrap_or_default()
         };
         let (words, command) = (entry.words.join("\0"), entry.command.to_string_lossy());
-        [&words, &entry.schedule, command.trim_end(), &value_of(OPTIONS), &value_of(CRON_TZ), ""].join("\n")
+        [
+            &words,
+            entry.schedule.as_deref().unwrap_or_default(),
+            command.trim_end(),
+            &value_of(OPTIONS),
+            &value_of(CRON_TZ),
+            "",
+        ]
+        .join("\n")
     };
     let mut jobs: Vec<String> = entries.iter().map(describe).collect();
     jobs.sort_unstable();

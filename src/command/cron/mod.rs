@@ -7,6 +7,8 @@
 //! - An [`alarm_process`] runs the command of `DLOCK_ALARM` or `DLOCK_RECOVERY` once.
 //! - A [`report_process`] tells the store that the loop is alive, and counts the hosts of `DLOCK_HOSTS`.
 
+mod add_names;
+mod advice;
 mod alarm_command;
 mod alarm_process;
 mod alarm_text;
@@ -32,6 +34,7 @@ mod outbox;
 mod pace;
 mod probe;
 mod probes;
+mod reader;
 mod records;
 mod release_link;
 mod reload;
@@ -39,29 +42,26 @@ mod report_process;
 mod reporter;
 mod runs;
 mod scheduler;
+mod shell_syntax;
 mod slips;
 mod state;
 mod tell;
 mod test_alarm;
+mod user_column;
 mod variables;
 
 use self::file::CrontabFile;
 pub(super) use self::job_arguments::{is_job_of_loop, receive_arguments};
 pub(super) use self::job_process::run_job;
-use super::run::Search;
-use super::view::messages;
 use crate::cli::args;
-use crate::codes::log_warn;
-use crate::crontab::{self, Crontab};
 use crate::exit::{ExitError, ExitStatus};
-use crate::output::{self, Level};
 
 /// Does what the options ask for with a crontab.
 pub(super) fn cron(args: &args::Cron, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let options = scheduler::Options::read(args)?;
     let file = CrontabFile::new(&args.file)?;
     if args.add_names {
-        return add_names(&file);
+        return add_names::run(&file, args.user.as_deref(), global);
     }
     if args.dry_run {
         return dry_run::dry_run(&file, global);
@@ -73,23 +73,4 @@ pub(super) fn cron(args: &args::Cron, global: &args::Global) -> Result<ExitStatu
         Some(name) => by_hand::run(&file, name, args.again, global),
         None => scheduler::run(file, options, global),
     }
-}
-
-/// Prints the file with a name above each job.
-fn add_names(file: &CrontabFile) -> Result<ExitStatus, ExitError> {
-    let search = Search::with(|_| None);
-    let text = file.read_any()?;
-    // A name in the wrong place would lose its options without a word.
-    file.report(&Crontab::parse(&text).warnings, Level::Warn);
-    let (text, count) = crontab::add_names(&text, &|word| slips::is_user(word, &search));
-    output::print_bytes(&text).map_err(|error| ExitError::os("cannot write to stdout", &error))?;
-    if count > 0 {
-        log_warn!(
-            Advice,
-            "named {}; each will run on only one host, so add '@%H' to the name of a job that must run on each host, and \
-             rename a job if another crontab has its name in the same store",
-            messages::count(count as u64, "job")
-        );
-    }
-    Ok(ExitStatus::OK)
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::file::{CrontabFile, SETTLING};
-use super::jobs::{self, Jobs};
+use super::jobs::Jobs;
+use super::reader;
 use super::release_link::ReleaseLink;
 use crate::cli::args;
 use crate::clock::BootInstant;
-use crate::crontab::Remark;
+use crate::crontab::{Crontab, Remark};
 use crate::output::Level;
 
 /// How often the loop reads the file.
@@ -121,7 +122,7 @@ impl Watch {
     /// Returns the jobs in the known text, and prints its new warnings.
     fn load(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Result<Jobs, Refusal> {
         let text = self.known.as_ref().map_err(|why| Refusal { why: why.clone(), has_other_store: false })?;
-        let reading = jobs::read(text, global, Some(loaded));
+        let reading = reader::read(&Crontab::parse(text), global, Some(loaded));
         if let [first, rest @ ..] = &reading.errors[..] {
             let more =
                 if rest.is_empty() { String::new() } else { format!(" ('--dry-run' lists {} more)", rest.len()) };
@@ -132,6 +133,6 @@ impl Watch {
         let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&it.message)).cloned().collect();
         file.report(&new, Level::Warn);
         self.warnings = reading.warnings;
-        Ok(reading.jobs.expect("a file without errors has a store"))
+        Ok(reading.jobs)
     }
 }

@@ -15,12 +15,13 @@ use super::ending::Ending;
 use super::file::CrontabFile;
 use super::fork::SIGNALS;
 use super::job_process::{AttemptResult, News};
-use super::jobs::{self, Job, Jobs};
+use super::jobs::{Job, Jobs};
 use super::login::Login;
 use super::outage::{Outages, Trouble};
 use super::pace::{Admitted, Pace};
 use super::probe::{Found, Health};
 use super::probes::{Outcome, Probes};
+use super::reader;
 use super::reload::{Reloaded, Watch};
 use super::reporter::{Condition, Reporter};
 use super::runs::{Runs, Stage};
@@ -86,7 +87,7 @@ pub(super) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
     let mut signals = signal::receive(&SIGNALS).map_err(failure)?;
     let mut events = EventLoop::new().map_err(failure)?;
     let text = early_text.map_or_else(|| file.read_settled(), Ok)?;
-    let (jobs, warnings) = match jobs::load(&file, &text, global) {
+    let (jobs, warnings) = match reader::load(&file, &text, global) {
         Ok(loaded) => loaded,
         Err(status) => return Ok(status),
     };

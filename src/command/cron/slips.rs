@@ -1,16 +1,13 @@
 //! Finds what is valid for cron, but would not work as the user expects under `dlock cron`.
 
-use std::collections::BTreeMap;
 use std::env;
 use std::time::Duration;
 
 use memchr::memmem;
-use nix::unistd::User;
 
 use super::variables::{ALARM, HOSTS, OF_JOB, OPTIONS, RECOVERY};
 use crate::cli::args;
 use crate::codes::MessageCode;
-use crate::command::run::Search;
 use crate::config::slips::Slip;
 use crate::config::{self, Overrides};
 use crate::crontab::{Entry, Remark, Variable};
@@ -18,7 +15,7 @@ use crate::job::Rule;
 
 /// The warnings about a file, each with its lines. A warning is printed once, however many lines it has.
 #[derive(Default)]
-pub(super) struct Slips(BTreeMap<String, Vec<usize>>);
+pub(super) struct Slips(Vec<Remark>);
 
 impl Slips {
     /// Notes the slips in a job, with those that `dlock run` has `found`.
@@ -45,7 +42,7 @@ impl Slips {
             self.add(entry.line, "the command has a schedule of its own; keep only what 'dlock run' starts, and name the job after its key");
         }
         if run.key.to_string_lossy().contains(['%', '$', '`']) {
-            self.add(entry.line - 1, "dlock expands only '%H' in a name; write that for the name of the host");
+            self.add(entry.name_line, "dlock expands only '%H' in a name; write that for the name of the host");
         }
     }
 
@@ -54,13 +51,13 @@ impl Slips {
         let Rule::Scheduled(timetable) = rule else { return };
         let window = timetable.limits.start_within();
         if timetable.limits.attempts > Some(1) && window.is_some() && retry_after >= window {
-            self.add(entry.line - 1, "no retry can start in time; make '--retry-after' shorter than '--start-within'");
+            self.add(entry.name_line, "no retry can start in time; make '--retry-after' shorter than '--start-within'");
         }
     }
 
     /// Notes a job that has a `setting` for its alarm, but no alarm.
     pub(super) fn note_idle(&mut self, entry: &Entry, setting: &str) {
-        self.add(entry.line - 1, format!("{setting} has no effect without an alarm; set {ALARM} above the job"));
+        self.add(entry.name_line, format!("{setting} has no effect without an alarm; set {ALARM} above the job"));
     }
 
     /// Checks the `variables`, and returns all warnings. `last_job` is the line of the last job.
@@ -102,13 +99,11 @@ impl Slips {
                 self.add(0, format!("dlock reads {name} only from the crontab; set it there"));
             }
         }
-        let remark =
-            |(message, lines): (_, Vec<_>)| Remark { line: lines[0], message, further_lines: lines[1..].to_vec() };
-        self.0.into_iter().map(remark).collect()
+        Remark::join(self.0)
     }
 
     fn add(&mut self, line: usize, message: impl Into<String>) {
-        self.0.entry(message.into()).or_default().push(line);
+        self.0.push(Remark::new(line, message));
     }
 }
 
@@ -117,28 +112,4 @@ fn is_address(value: &[u8]) -> bool {
     let word = value.split(u8::is_ascii_whitespace).next().unwrap_or_default();
     let has = |part: &str| memmem::find(word, part.as_bytes()).is_some();
     !has("=") && (has("://") || has("@") && !has("/"))
-}
-
-/// Returns an error if a command begins with the name of a user, as in `/etc/crontab`.
-pub(super) fn user_column(entry: &Entry, search: &Search) -> Option<Remark> {
-    let command = entry.command.to_string_lossy();
-    let mut words = command.split_whitespace();
-    let user = words.next()?;
-    let has_command = words.next().is_some_and(|next| !next.starts_with(['-', '>', '<', '|', '&', ';']));
-    if !has_command || !is_user(user, search) {
-        return None;
-    }
-    let message = format!(
-        "'{user}' is a user, but this is the crontab of one user; remove that column, and start dlock as the user of the jobs"
-    );
-    Some(Remark::new(entry.line, message))
-}
-
-/// Returns whether this host has such a user, and no such program. Nothing in a file says whether it has a column for users.
-pub(super) fn is_user(word: &str, search: &Search) -> bool {
-    if word.contains(['/', '=', '$']) || search.find(word.as_ref()).is_some() {
-        return false;
-    }
-    // An image without /etc/passwd has no users.
-    word == "root" || User::from_name(word).is_ok_and(|found| found.is_some())
 }

@@ -5,8 +5,9 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use super::alarm_process::{self, Delivery, Receipt, SendOptions};
 use super::alarm_text::Sender;
 use super::file::CrontabFile;
-use super::jobs::{self, Job, Jobs, by_notifier};
+use super::jobs::{Job, Jobs, by_notifier};
 use super::notification::{Notification, Subject};
+use super::reader;
 use super::variables::{ALARM, RECOVERY};
 use crate::cli::args;
 use crate::command::print;
@@ -19,7 +20,7 @@ const FAILED: ExitStatus = ExitStatus::Code(1);
 
 /// Runs the commands one after another, and prints how each has ended.
 pub(super) fn run(file: &CrontabFile, has_prefix: bool, global: &args::Global) -> Result<ExitStatus, ExitError> {
-    let jobs = match jobs::load(file, &file.read()?, global) {
+    let jobs = match reader::load(file, &file.read()?, global) {
         Ok((jobs, _)) => jobs,
         Err(status) => return Ok(status),
     };

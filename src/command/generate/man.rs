@@ -99,6 +99,9 @@ const CRON: Page = Page {
          --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout and \
          --wait-for-background of dlock run. DLOCK_OPTIONS gives defaults to the lines below it. Without options, a job \
          gets one attempt within ten minutes after its time. A new job is first due at its next time.",
+        "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
+         the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
+         depends on NAME.",
         "DLOCK_ALARM is a command for the jobs below it. One host runs it if a job has used up its attempts, if its window has \
          closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour, and --alarm-after DUR \
          lets a job fail for that long. The command gets a text on stdin, and one line in DLOCK_SUMMARY. It also runs if the \
@@ -117,6 +120,7 @@ const CRON: Page = Page {
     ],
     examples: &[
         ("Give names to the jobs of a crontab", "crontab -l | dlock cron - --add-names >app.crontab"),
+        ("Convert the jobs of one user of a system crontab", "dlock cron /etc/crontab --add-names --user root >root.crontab"),
         ("Check the file, and list its jobs", "dlock cron app.crontab --dry-run"),
         ("Try the alarm", "dlock cron app.crontab --test-alarm"),
         ("Run a job by hand after a failure", "dlock cron app.crontab --run nightly"),

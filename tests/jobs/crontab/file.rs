@@ -3,9 +3,10 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
+use super::alarm::assert_has;
 use super::{check, cron, write};
 use crate::jobs::schedule::has_zones;
-use crate::support::{Running, Store, finish, host_name};
+use crate::support::{Store, finish, host_name, wait_for};
 
 const JOB: &str = "# dlock: k\n@daily true\n";
 
@@ -56,7 +57,7 @@ fn each_error_has_its_line_and_its_remedy() {
 fn a_file_that_cannot_be_a_crontab_is_refused() {
     let store = Store::new();
     finish(&mut cron(&store, &[])).says(78, &["cannot read the crontab 'crontab': no such file"]);
-    check(&store, "A=b\n# dlock: old\n#@daily true\n", &[]).says(78, &["crontab: the file has no jobs"]);
+    check(&store, "A=b\n# 2 jobs follow\n", &[]).says(78, &["crontab: the file has no jobs"]);
     check(&store, &format!("{JOB}{}", "#\n".repeat(1 << 19)), &[]).says(78, &["longer than 1 MiB"]);
     check(&store, &format!("A={}\n{JOB}", "a".repeat(20_000)), &[]).says(78, &["crontab:1: the variables take more"]);
     write(&store, JOB);
@@ -188,18 +189,38 @@ fn no_message_has_the_password_in_the_file() {
 }
 
 #[test]
-fn add_names_changes_nothing_else_and_warns_of_single_hosts() {
+fn a_dry_run_lists_all_errors_of_a_line() {
+    let text = "# dlock: k --atempts 3 --max-run 5\n61 25 * * * root date +%F\n@reboot no-such-program\n";
+    let done = check(&Store::new(), text, &["--dry-run"]);
+    let expected = [
+        "'--attempts'",
+        "needs a unit",
+        "invalid minute",
+        "invalid hour",
+        "is a user",
+        "at '%'",
+        "'@reboot'",
+        "has no name",
+        "cannot find",
+    ];
+    assert_eq!((done.status.code(), done.stderr.lines().count()), (Some(78), expected.len()), "{done:#?}");
+    assert_has(&done.stderr, &expected);
+}
+
+#[test]
+fn a_tilde_gives_each_key_its_own_value_which_is_stored_and_shown() {
     let store = Store::new();
-    let mut adding = Running::start(&mut store.dlock(&["cron", "-", "--add-names"]));
-    adding.write_line("A=b\n@daily cd /tmp && ls\n# dlock: own\n@daily ls\n@hourly ls");
-    let done = adding.finish();
-    done.says(0, &["named 2 jobs; each will run on only one host", "'@%H'"]);
-    assert_eq!(
-        done.stdout,
-        "A=b\n# dlock: ls\n@daily cd /tmp && ls\n# dlock: own\n@daily ls\n# dlock: ls-2\n@hourly ls\n"
-    );
-    check(&store, &done.stdout, &["--add-names"]).is(0, &done.stdout, "");
-    assert!(check(&store, &done.stdout, &["--dry-run"]).status.success());
+    let hosts = super::Hosts::at(&store, "02:59");
+    hosts.write("# dlock: backup\n~ 3 * * * true\n# dlock: rotate@%H\n~ ~ * * 1 true\n");
+    assert!(hosts.run(&["cron", "crontab", "--dry-run"]).stdout.contains("45 3 * * *"));
+    let loops = [hosts.start("web1"), hosts.start("web2")];
+    for (key, schedule) in [("backup", "45 3 * * *"), ("rotate@web1", "0 23 * * 1"), ("rotate@web2", "49 19 * * 1")] {
+        hosts.await_due(key, "2025");
+        assert_eq!(store.status(key)["schedule"]["expression"], schedule);
+    }
+    hosts.pass("03:45", &[&loops[0], &loops[1]]);
+    wait_for("the run", || loops.iter().any(|running| running.count("'backup' has succeeded") == 1));
+    store.run(&["run", "k", "--schedule=H 3 * * *", "--", "true"]).says(64, &["write '~'", "'dlock cron'"]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 mod alarm;
 mod alarm_state;
 mod by_hand;
+mod conversion;
 mod file;
 mod fleet;
 mod hosts;

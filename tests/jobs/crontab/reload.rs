@@ -4,7 +4,7 @@ use std::fs;
 
 use nix::sys::signal::Signal::SIGHUP;
 
-use super::{HOLD, Hosts, Loop, NOTE, due_job, starts, write};
+use super::{HOLD, Hosts, Loop, NOTE, cron, due_job, starts, write};
 use crate::support::Store;
 
 #[test]
@@ -108,4 +108,26 @@ fn a_job_that_was_commented_out_counts_from_its_return() {
     hosts.pass("12:01", &[&running, &second]);
     hosts.run(&["overdue", "k"]).is(0, "", "");
     assert!(starts(&store).is_empty() && !store.path("alarms").exists());
+}
+
+#[test]
+fn the_last_job_stops_when_it_is_commented_out_even_with_the_line_of_the_store() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:50");
+    let text = format!("DLOCK_STORE={}\n# dlock: k\n0 3 * * * {NOTE}\n", store.url());
+    write(&store, &text);
+    let mut command = cron(&store, &[]);
+    let running = Loop::of(&store, "loop", hosts.clock.attach(&store, command.env_remove("DLOCK_STORE")));
+    hosts.await_due("k", "2025");
+    write(&store, &text.lines().flat_map(|line| ["# ", line, "\n"]).collect::<String>());
+    running.signal(SIGHUP);
+    running.await_log("loaded 0 jobs");
+    running.await_log("crontab: all jobs are commented out");
+    assert!(hosts.run(&["cron", "crontab", "--dry-run"]).status.success());
+    hosts.set("03:00");
+    write(&store, &format!("{text}# dlock: later\n1 3 * * * {NOTE}\n"));
+    running.await_log("loaded 2 jobs");
+    hosts.set("03:01");
+    running.await_log("'later' has succeeded");
+    assert_eq!(starts(&store), ["later 03:01 1"]);
 }

@@ -148,12 +148,12 @@ fn the_crontabs_for_dlock_pass_its_check() {
         return;
     }
     let crontabs: Vec<String> = blocks("crontab").into_iter().filter(|crontab| has_names(crontab)).collect();
-    assert_eq!(crontabs.len(), 8);
+    assert_eq!(crontabs.len(), 9);
     for crontab in crontabs {
         let store = Store::new();
         let crontab = crontab.replace("redis://redis.example", store.url()).replace("/srv/app", "./bin");
         fs::write(store.path("crontab"), &crontab).expect("a file");
-        let programs = "for job in import sync logrotate curl mail borg; do cp bin/report bin/$job; done";
+        let programs = "for job in import sync logrotate curl mail borg poll; do cp bin/report bin/$job; done";
         let done = run(&store, &format!("{programs}; dlock cron crontab --dry-run"));
         assert!(done.status.success() && done.stderr.is_empty(), "{crontab}\n{done:#?}");
         for comment in crontab.lines().filter_map(|line| line.strip_prefix("# dlock: ")) {

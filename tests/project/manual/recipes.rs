@@ -72,6 +72,24 @@ fn a_warning_counts_as_a_success_and_an_error_keeps_its_exit_code() {
 }
 
 #[test]
+fn only_the_first_replica_runs_its_job_at_the_start() {
+    let hosts = Hosts::new();
+    hosts.write_crontab("# dlock: warm-cache\n@daily echo warm\n");
+    let line = blocks_in(&recipe("Run now"), "text").remove(0).replace("exec dlock cron app.crontab", "echo loop");
+    assert_eq!(hosts.at(NIGHT[0]).run("web1", &line).stdout, "warm\nloop\n");
+    assert_eq!(hosts.run("web2", &line).stdout, "loop\n");
+}
+
+#[test]
+fn a_job_of_each_half_minute_starts_twice_with_a_sleep_between() {
+    let hosts = Hosts::new();
+    hosts.write_crontab(&blocks_in(&recipe("Run every 30"), "crontab")[0].replace("/srv/app/", ""));
+    hosts.install("poll", "echo poll; touch polled");
+    hosts.install("sleep", "until [ -e polled ]; do /bin/sleep 0.05; done; echo slept $1");
+    assert_eq!(hosts.at(NIGHT[0]).run("web1", "dlock cron app.crontab --run poll").stdout, "poll\nslept 30\npoll\n");
+}
+
+#[test]
 fn each_host_runs_its_job_and_only_two_work_at_once() {
     let hosts = hosts_with("Run a job on each host", "reindex@web1");
     hosts.install("rebuild-index", "echo $WALL_CLOCK_HOST >>starts; while [ -e hold ]; do sleep 0.05; done");

@@ -1,0 +1,200 @@
+//! Finds the lines that would behave otherwise than under cron, or that fail there in silence.
+//!
+//! These are guesses, so only `--add-names` and `--dry-run` print them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::env;
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+
+use super::jobs::{Job, Jobs};
+use super::variables::{ALARM, RECOVERY};
+use super::{shell_syntax, user_column};
+use crate::config::CRON_TZ;
+use crate::crontab::calls::{self, Call};
+use crate::crontab::conversion::{DISPATCHER_OPTIONS, is_dispatcher};
+use crate::crontab::wrappers::is_assignment;
+use crate::crontab::{self, Crontab, Entry, Remark, Variable, is_in, variables_above};
+use crate::sys;
+
+const GUARD: &str = "if this test is false, the job fails and gives an alarm, while cron is silent; write 'if TEST; then …; \
+                     fi', and add '@%H' to the name if the result depends on the host";
+
+const FLOCK: &str = "if 'flock -n' finds its file locked, the job fails and gives an alarm, while cron is silent; remove \
+                     flock, because a job never overlaps itself, or give it '-E 0'";
+
+pub(super) const QUOTED: &str =
+    "the whole command is in quotes, so the shell takes it for the name of a program; remove the quotes";
+
+/// The variables that each shell has, or that dlock gives to a job.
+const ALWAYS_SET: &str = "PATH PWD SHELL BASH DLOCK_KEY DLOCK_SCHEDULED DLOCK_ATTEMPT";
+
+/// Returns the warnings about a `crontab` that has these `jobs` and `errors`.
+pub(super) fn find(crontab: &Crontab, jobs: &Jobs, errors: &[Remark]) -> Vec<Remark> {
+    let users = user_column::likely_users(crontab);
+    let mut remarks = Vec::new();
+    let mut syntax = Syntax::default();
+    for entry in &crontab.entries {
+        let variables = variables_above(&crontab.variables, entry.line);
+        let mut command = entry.command.as_encoded_bytes();
+        if let Some(user) = users.get(&entry.line) {
+            command = &command[user.len()..];
+            if user_column::error(entry, &variables).is_none() {
+                remarks.push(user_column::warning(entry.line, user));
+            }
+        }
+        let command = String::from_utf8_lossy(command);
+        let mut messages = of_command(&command, &variables);
+        // A line with '%' has its own error.
+        if entry.schedule.is_some() {
+            messages.extend(syntax.check(&variables, "the command", command.as_ref().as_ref()));
+        }
+        remarks.extend(messages.into_iter().map(|message| Remark::new(entry.line, message)));
+        for name in [ALARM, RECOVERY] {
+            let Some(set) = crontab.variables.iter().rfind(|it| it.name == name && it.line < entry.line) else {
+                continue;
+            };
+            remarks.extend(syntax.check(&variables, name, &set.value).map(|message| Remark::new(set.line, message)));
+        }
+    }
+    remarks.extend(of_variables(crontab).into_iter().filter(|it| errors.iter().all(|error| error.line != it.line)));
+    remarks.extend(of_dispatchers(crontab, jobs));
+    remarks.extend(of_repeated_commands(jobs));
+    remarks.retain(|it| !errors.iter().any(|error| error.line == it.line && error.message.ends_with(&it.message)));
+    remarks
+}
+
+fn of_command(command: &str, variables: &BTreeMap<&str, &OsStr>) -> Vec<String> {
+    let calls = calls::parse(command);
+    let mut messages = Vec::new();
+    if calls::has_guard(&calls) {
+        messages.push(GUARD.into());
+    }
+    if calls::has_impatient_flock(&calls) {
+        messages.push(FLOCK.into());
+    }
+    if let Some([word]) = calls.first().map(|call| &call.words[..])
+        && command.trim_start().starts_with(['"', '\''])
+        && word.contains(' ')
+        && !Path::new(word).exists()
+    {
+        messages.push(QUOTED.into());
+    }
+    let is_set = |name: &&str| variables.contains_key(name) || env::var_os(name).is_some() || is_in(ALWAYS_SET, name);
+    for name in first_words(&calls).into_iter().flat_map(needed_variables).filter(|name| !is_set(name)) {
+        messages.push(format!("the command begins with '${name}', which is not set here; set it above the job"));
+    }
+    messages
+}
+
+/// Returns the first word of a line, or the directory of each first `cd` and the word after them. No command has set a variable by then.
+fn first_words(calls: &[Call]) -> Vec<&str> {
+    let mut words: Vec<&str> = calls.iter().map_while(Call::directory).collect();
+    let first = calls.get(words.len()).and_then(|call| call.words.iter().find(|word| !is_assignment(word)));
+    words.extend(first.map(String::as_str));
+    words
+}
+
+/// Returns the variables in a word that have no default.
+fn needed_variables(word: &str) -> impl Iterator<Item = &str> {
+    // The rest of a word with a substitution may be any command.
+    let word = word.split("$(").next().and_then(|word| word.split('`').next()).unwrap_or_default();
+    word.split('$').skip(1).filter_map(|piece| {
+        let inner = piece.strip_prefix('{');
+        let text = inner.unwrap_or(piece);
+        let (name, rest) =
+            text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()));
+        let has_default = inner.is_some() && !rest.starts_with('}');
+        (name.starts_with(|c: char| !c.is_ascii_digit()) && !has_default).then_some(name)
+    })
+}
+
+/// Returns the warnings about the variables that other crons obey.
+fn of_variables(Crontab { entries, variables, .. }: &Crontab) -> Vec<Remark> {
+    let mut remarks = Vec::new();
+    for (index, Variable { line, name, value }) in variables.iter().enumerate().filter(|(_, it)| !it.value.is_empty()) {
+        let jobs = || {
+            let end =
+                variables[index + 1..].iter().find(|next| next.name == *name).map_or(usize::MAX, |next| next.line);
+            entries.iter().filter(move |entry| (*line..end).contains(&entry.line))
+        };
+        let message = match &**name {
+            "RANDOM_DELAY" if value != "0" => {
+                "dlock ignores RANDOM_DELAY; to spread the starts, write '~' or a range such as '0~29' for the minute"
+            }
+            "HOME" if !jobs().all(changes_directory) => {
+                "unlike cron, dlock does not start the jobs in HOME; start dlock there, or begin each command with 'cd ~ &&'"
+            }
+            CRON_TZ if !entries.is_empty() && jobs().next().is_none() => {
+                "CRON_TZ holds only for the jobs below it, and has none; move it above them"
+            }
+            _ => continue,
+        };
+        remarks.push(Remark::new(*line, message));
+    }
+    remarks
+}
+
+fn changes_directory(entry: &Entry) -> bool {
+    let calls = calls::parse(&entry.command.to_string_lossy());
+    calls.first().and_then(Call::directory).is_some_and(|directory| directory.starts_with(['/', '~', '$']))
+}
+
+fn of_dispatchers<'a>(crontab: &'a Crontab, jobs: &Jobs) -> impl Iterator<Item = Remark> + use<'a> {
+    let exclusive: BTreeSet<usize> = jobs.all.iter().filter(|job| !job.overlaps()).map(|job| job.number).collect();
+    let is_affected = move |entry: &&Entry| exclusive.contains(&entry.line) && is_dispatcher(entry);
+    crontab.entries.iter().filter(is_affected).map(|entry| {
+        let message =
+            format!("one slow task of 'schedule:run' would drop the tasks of later minutes; add '{DISPATCHER_OPTIONS}' to its name");
+        Remark::new(entry.line, message)
+    })
+}
+
+/// Returns a warning for each group of jobs that have the same command and the same variables, but no common key.
+fn of_repeated_commands(jobs: &Jobs) -> Vec<Remark> {
+    let mut groups: BTreeMap<_, Vec<&Job>> = BTreeMap::new();
+    for job in jobs.all.iter().filter(|job| !job.overlaps()) {
+        let script = job.script();
+        if calls::parse(&script).iter().all(Call::is_set_up) {
+            continue;
+        }
+        let mut variables = jobs.variables_of(job);
+        variables.retain(|name, _| !name.starts_with("DLOCK_") && !["MAILTO", CRON_TZ].contains(name));
+        groups.entry((script.split_whitespace().collect::<Vec<_>>().join(" "), variables)).or_default().push(job);
+    }
+    let has_common_key =
+        |group: &[&Job]| group[0].keys().iter().any(|key| group.iter().all(|job| job.keys().contains(key)));
+    let groups = groups.into_values().filter(|group| !has_common_key(group));
+    let remark = |group: Vec<&Job>| {
+        let message = format!(
+            "several lines have the command of '{}', so it can overlap itself; to prevent that, add the same '--also KEY' to their names",
+            group[0].key
+        );
+        Remark { line: group[0].number, message, further_lines: group[1..].iter().map(|job| job.number).collect() }
+    };
+    groups.map(remark).collect()
+}
+
+/// The shells that may be asked, and their answers.
+#[derive(Default)]
+struct Syntax {
+    shells: BTreeMap<OsString, Option<PathBuf>>,
+    answers: BTreeMap<(PathBuf, OsString), Result<bool, String>>,
+}
+
+impl Syntax {
+    /// Returns a warning if the shell of a job with these `variables` cannot parse a `text`.
+    fn check(&mut self, variables: &BTreeMap<&str, &OsStr>, subject: &str, text: &OsStr) -> Option<String> {
+        let name = crontab::shell(variables);
+        let shell = self.shells.entry(name.into()).or_insert_with(|| shell_syntax::find(name)).as_ref()?;
+        let ask = || shell_syntax::accepts(shell, text).map_err(|error| sys::words(&error));
+        let name = name.display();
+        match self.answers.entry((shell.clone(), text.into())).or_insert_with(ask) {
+            Ok(true) => None,
+            Ok(false) => Some(format!(
+                "{name} cannot parse {subject}, so it always fails; check its quotes and brackets, and SHELL"
+            )),
+            Err(why) => Some(format!("cannot ask {name} for the syntax of {subject}: {why}")),
+        }
+    }
+}
