@@ -302,13 +302,17 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__cron)
-            opts="-S -q -v -h --dry-run --run --again --add-names --test-alarm --no-prefix --stop-after --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --dry-run --run --again --add-names --user --test-alarm --no-prefix --stop-after --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
             fi
             case "${prev}" in
                 --run)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --user)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

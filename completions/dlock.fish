@@ -105,6 +105,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l run -d 'Run this job now, so that it counts for its latest scheduled time' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l user -d 'With --add-names: print only the jobs of this user of a file like /etc/crontab, without the column of users' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l stop-after -d 'After SIGTERM or SIGINT, wait at most DUR for running jobs, and then stop them [default: no limit]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
@@ -114,7 +115,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand cron" -l log-format -d 'Prin
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l dry-run -d 'Start nothing: check the file, the store and the commands, and list the jobs'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l again -d 'With --run: repeat a job that has succeeded'
-complete -c dlock -n "__fish_dlock_using_subcommand cron" -l add-names -d 'Print the file with a name above each job that has none'
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -l add-names -d 'Print the file with a name above each job that has none, and warn of the lines that need an edit'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l test-alarm -d 'Run each alarm command and recovery command once, with a test message'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l no-prefix -d 'Pass the output of the jobs on as it is, without their names'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -s q -l quiet -d 'Print only errors and important warnings'
