@@ -72,8 +72,6 @@ fn comments(text: &[u8], original: &Crontab, users: &Users) -> BTreeMap<usize, S
         let user = users.get(&entry.line).map(String::as_str);
         let command = entry.command.to_string_lossy();
         let command = command.strip_prefix(user.unwrap_or_default()).unwrap_or(&command);
-        // The text after an unescaped '%' is input.
-        let command = if entry.schedule.is_some() { command } else { command.split('%').next().unwrap_or(command) };
         Proposal::new(command, &variables_above(&original.variables, entry.line), user)
     };
     let stems = names::tell_apart(original.entries.iter().map(propose).collect());

@@ -10,8 +10,9 @@ const MAX_WORD: usize = 40;
 const MAX_LETTERS: usize = 18;
 
 /// The directories that never name an application.
-const SYSTEM_DIRECTORIES: &str = "bin current dev etc home htdocs html httpdocs init.d latest lib libexec local log logs media mnt \
-    node_modules null opt proc public public_html release releases root run sbin share shared srv tmp usr var vendor venv vhosts www";
+const SYSTEM_DIRECTORIES: &str = "bin current dev etc gems home htdocs html httpdocs init.d latest lib libexec local log logs media mnt \
+    node_modules null opt php proc public public_html python release releases root \
+    ruby run rvm sbin share shared srv tmp usr var vendor venv vhosts www";
 
 /// The directories that name an application only if there is no better one.
 const VAGUE_DIRECTORIES: &str = "admin api app application apps backend build cli code commands console core cron cronjobs \
@@ -107,7 +108,9 @@ pub(super) fn of_arguments(program: &str, arguments: &[String]) -> Vec<Argument>
     if ["echo", "printf"].contains(&file_name(program)) || file_name(program).contains("passw") {
         return words;
     }
-    for argument in arguments {
+    // Cron passes the text after '%' as input.
+    let is_input = |argument: &String| argument.contains('%') && !argument.contains(['$', '`', '/']);
+    for argument in arguments.iter().take_while(|argument| !is_input(argument)) {
         let is_value = previous.starts_with('-') && !previous.contains('=') && !is_flag(previous);
         let follows_mark = !previous.contains(['/', '=', ' ']) && has_secret_mark(previous);
         if let Some(option) = argument.strip_prefix("--") {

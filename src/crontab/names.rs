@@ -9,10 +9,10 @@ use super::name_words::{self, Argument};
 use super::wrappers::{file_name, is_wrapper};
 
 /// The programs that name a job only if it has no other one.
-const MINOR_PROGRAMS: &str = "cat date echo logger printf touch";
+const MINOR_PROGRAMS: &str = "cat conda date echo logger nvm printf rvm touch workon";
 
 /// The subcommands after which the next word says what the job does.
-const VAGUE_VERBS: &str = "call cron exec job r rake run runner runscript task";
+const VAGUE_VERBS: &str = "call cron exec image job r rake run runner runscript system task";
 
 /// How many words may tell a job from similar ones.
 const MAX_DIFFERENCES: usize = 3;
@@ -182,6 +182,8 @@ mod tests {
             ("perl -e 'sleep 9' && echo begin && fail2ban-client -q reload", "fail2ban-client-reload"),
             ("/home/me/src/shop/scripts/mail/send.sh", "shop-send"),
             ("cd /srv/shop && docker compose run --rm importer", "shop-importer"),
+            ("env - `cat /etc/environment` $(which php) -q tidy.php", "tidy"),
+            ("with-env bash -c 'cd /srv/shop; rvm use 3 && rake tidy'", "shop-rake-tidy"),
             ("$RUN mail:send", "shop-artisan-mail:send"),
             ("$SHOP_HOME/bin/push.sh", "shop-push"),
             ("python3 -c 'print(1)'", "python"),
@@ -214,6 +216,7 @@ mod tests {
             "push --key-name sesame",
             "WORD=sesame push $WORD",
             "echo sesame | push",
+            "push me%word sesame",
             "push sesame42 SeSaMe xsesamekqzhtw secretsesame",
             "push https://me:sesame@example.org/ redis://:sesame/@host",
             "push 'https://example.org/?word=sesame' https://example.org/hook/sesame https://hc-ping.com/sesame",

@@ -79,15 +79,34 @@ pub(super) fn unwrap(words: &[String]) -> Unwrapped<'_> {
     loop {
         found.start += words[found.start..].iter().take_while(|word| is_assignment(word)).count();
         let rest = &words[found.start..];
-        let inner = WRAPPERS.iter().find_map(|(kind, names, valued)| {
-            names.split(',').find_map(|name| skip_wrapper(rest, *kind, name, valued))
-        });
+        let inner = skip_any_wrapper(rest).or_else(|| skip_unknown_wrapper(rest));
         let Some(inner) = inner else { return found };
         found = Unwrapped { start: found.start + inner.start, container: inner.container.or(found.container), ..inner };
         if found.start == words.len() {
             return found;
         }
     }
+}
+
+fn skip_any_wrapper(words: &[String]) -> Option<Unwrapped<'_>> {
+    WRAPPERS
+        .iter()
+        .find_map(|(kind, names, valued)| names.split(',').find_map(|name| skip_wrapper(words, *kind, name, valued)))
+}
+
+/// Skips a substitution such as `$(which php)`, or a program that only passes on a shell with its line.
+fn skip_unknown_wrapper(words: &[String]) -> Option<Unwrapped<'_>> {
+    let [first, rest @ ..] = words else { return None };
+    if !rest.is_empty()
+        && (first.starts_with('`') && first.ends_with('`') || first.starts_with("$(") && first.ends_with(')'))
+    {
+        return Some(Unwrapped {
+            start: 1 + rest.iter().position(|word| !word.starts_with('-'))?,
+            ..Unwrapped::default()
+        });
+    }
+    let inner = skip_any_wrapper(rest).filter(|inner| inner.line.is_some())?;
+    Some(Unwrapped { start: words.len(), ..inner })
 }
 
 /// Returns what follows a wrapper, or `None` if the `words` begin with another program, or end with this one.

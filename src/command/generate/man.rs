@@ -120,7 +120,10 @@ const CRON: Page = Page {
     ],
     examples: &[
         ("Give names to the jobs of a crontab", "crontab -l | dlock cron - --add-names >app.crontab"),
-        ("Convert the jobs of one user of a system crontab", "dlock cron /etc/crontab --add-names --user root >root.crontab"),
+        (
+            "Convert the jobs of one user of a system crontab",
+            "dlock cron /etc/crontab --add-names --user root >root.crontab",
+        ),
         ("Check the file, and list its jobs", "dlock cron app.crontab --dry-run"),
         ("Try the alarm", "dlock cron app.crontab --test-alarm"),
         ("Run a job by hand after a failure", "dlock cron app.crontab --run nightly"),
