@@ -2,16 +2,18 @@
 //!
 //! The result is only good for names and warnings. It may be wrong for a line that the shell refuses.
 
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::mem;
 
 use super::tokens::{self, Token};
-use super::wrappers::{self, file_name};
+use super::wrappers::{self, file_name, is_wrapper};
 
 /// How many shells may start each other.
 const MAX_DEPTH: usize = 4;
 
 /// The programs whose exit code answers a question.
-const TESTS: [&str; 8] = ["[", "[[", "hash", "mountpoint", "pgrep", "pidof", "test", "which"];
+const TESTS: [&str; 10] = ["[", "[[", "expr", "hash", "mountpoint", "pgrep", "pidof", "test", "type", "which"];
 
 /// The commands that only prepare the work of a line.
 const SET_UP: [&str; 11] = [".", ":", "cd", "exit", "export", "mkdir", "set", "sleep", "source", "true", "umask"];
@@ -25,10 +27,12 @@ pub(crate) struct Call {
     start: usize,
     pub(super) container: Option<String>,
     /// The targets of its redirections.
-    pub(super) files: Vec<String>,
+    pub(crate) files: Vec<String>,
     is_negated: bool,
+    /// Whether it reads the output of another call.
+    pub(super) is_piped: bool,
     /// Whether the line fails if this call fails.
-    decides: bool,
+    pub(super) decides: bool,
 }
 
 /// A list of commands: the whole line, or a part between brackets or keywords.
@@ -63,25 +67,30 @@ pub(crate) fn parse(line: &str) -> Vec<Call> {
     parser.calls
 }
 
-/// Returns whether a line begins with a test that makes it fail, as in `[ -d /mnt ] && backup`.
-pub(crate) fn has_guard(calls: &[Call]) -> bool {
-    let mut deciding = calls.iter().filter(|call| call.decides && !call.is_set_up());
-    deciding.next().is_some_and(Call::is_test) && deciding.any(|call| !call.is_test())
+/// Does the same as [`parse`] for a line that has these `variables`.
+pub(crate) fn parse_with(line: &str, variables: &BTreeMap<&str, &OsStr>) -> Vec<Call> {
+    parse(&expand(line, variables))
 }
 
-/// Returns whether a line fails if flock(1) finds its file locked.
-pub(crate) fn has_impatient_flock(calls: &[Call]) -> bool {
-    calls.iter().filter(|call| call.decides).any(|call| {
-        let own =
-            &call.words[..if call.program().map(file_name) == Some("flock") { call.words.len() } else { call.start }];
-        let Some(at) = own.iter().position(|word| file_name(word) == "flock") else { return false };
-        // With this, an option and its value are one word, however they are written.
-        let options = own[at + 1..].join(" ").replace("E 0", "E0").replace("w 0", "w0").replace("-code 0", "-code=0");
-        let has_short = |letters| options.split(' ').any(|word| is_short_option(word) && word.contains(letters));
-        let has = |option| options.split(' ').any(|word| word == option);
-        let gives_up = has_short("n") || has("-w0") || has("--nb") || has("--nonblock") || has("--nonblocking");
-        gives_up && !has_short("E0") && !has("--conflict-exit-code=0")
-    })
+/// Replaces the variables that hold a path or the start of a command. Any other value may be a secret.
+fn expand(command: &str, variables: &BTreeMap<&str, &OsStr>) -> String {
+    let mut pieces = command.split('$');
+    let mut expanded = String::from(pieces.next().unwrap_or_default());
+    for piece in pieces {
+        let (name, rest) = match piece.strip_prefix('{') {
+            Some(braced) => braced.split_once('}').unwrap_or_default(),
+            None => piece.split_at(piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(piece.len())),
+        };
+        let is_path_or_command = |value: &&str| {
+            let first = value.split(' ').next().unwrap_or_default();
+            first.starts_with(['/', '~']) || first.starts_with("./") || first == "cd" || is_wrapper(first)
+        };
+        match variables.get(name).and_then(|value| value.to_str()).filter(is_path_or_command) {
+            Some(value) if expanded.len() < 2 * command.len() + 4096 => expanded.extend([value, rest]),
+            _ => expanded.extend(["$", piece]),
+        }
+    }
+    expanded
 }
 
 pub(super) fn is_short_option(word: &str) -> bool {
@@ -98,6 +107,21 @@ impl Call {
         self.words.get(self.start + 1..).unwrap_or_default()
     }
 
+    /// Returns the arguments of flock(1) itself, if the call has it.
+    pub(crate) fn flock_arguments(&self) -> Option<&[String]> {
+        let own = if self.program().map(file_name) == Some("flock") { &self.words } else { &self.words[..self.start] };
+        Some(&own[own.iter().position(|word| file_name(word) == "flock")? + 1..])
+    }
+
+    /// Returns whether it starts the tasks of the present minute, as `php artisan schedule:run` does.
+    pub(crate) fn is_dispatcher(&self) -> bool {
+        self.words.iter().any(|word| word == "schedule:run")
+    }
+
+    pub(super) fn has_option(&self, letter: char) -> bool {
+        self.arguments().iter().any(|word| is_short_option(word) && word.contains(letter))
+    }
+
     /// Returns the directory if this is a call of `cd`.
     pub(crate) fn directory(&self) -> Option<&str> {
         self.arguments().last().filter(|_| self.program() == Some("cd")).map(String::as_str)
@@ -108,13 +132,12 @@ impl Call {
     }
 
     pub(super) fn is_test(&self) -> bool {
-        let has_option = |letter| self.arguments().iter().any(|word| is_short_option(word) && word.contains(letter));
         match self.program().map(file_name) {
             _ if self.is_negated => true,
-            Some("command") => has_option('v'),
-            Some("grep") => has_option('q'),
+            Some("command") => self.has_option('v'),
+            Some("grep") => self.has_option('q'),
             Some("systemctl") => self.arguments().iter().any(|word| word.starts_with("is-")),
-            program => program.is_some_and(|program| program == "type" || TESTS.contains(&program)),
+            program => program.is_some_and(|program| program.starts_with("((") || TESTS.contains(&program)),
         }
     }
 }
@@ -158,7 +181,10 @@ impl Parser {
             "(" => return self.open(),
             ")" => return self.close(),
             "&&" => {}
-            "|" | "|&" => self.deciding.truncate(self.list.pipeline),
+            "|" | "|&" => {
+                self.deciding.truncate(self.list.pipeline);
+                self.call.is_piped = true;
+            }
             "||" | "&" => self.deciding.truncate(self.list.start),
             _ => self.list.has_ended = true,
         }
@@ -201,61 +227,6 @@ impl Parser {
             self.read(&line);
             self.close();
             self.depth -= 1;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{has_guard, has_impatient_flock, parse};
-
-    #[test]
-    fn a_guard_is_a_test_whose_failure_is_that_of_the_line() {
-        for line in [
-            "[ \"$STAGE\" = live ] && job",
-            "/usr/bin/test -x a -a \\! -d b && sleep 9 && job >log 2>&1",
-            "command -v job >/dev/null && job | logger",
-            "cd /srv && . ./env && [[ -f a || -f b ]] && job;",
-            "test -e a || test -x b && job",
-            "[ -x a ] && if [ ! -d b ]; then a; fi",
-            "test -x a && { [ -r b ] && . b; nice a; }",
-            "setup; { date | grep -q Mon && job; } >>log",
-            "! pgrep job && job",
-            "nice bash -lc 'cd /srv && [ -d a ] && job'",
-        ] {
-            assert!(has_guard(&parse(line)), "{line}");
-        }
-        for line in [
-            "cd /srv && job",
-            "test -x a || ( cd / && job )",
-            "[ -f a ] && job || true",
-            "[ -r a ] && . a; job",
-            "if [ -f a ] && [ -f b ]; then job; fi",
-            "([ -f a ] && job) | logger",
-            "[ -f a ] && job &",
-            "dump && test -s file && upload",
-            "test -s backup && test -s copy",
-            "echo '[ a ] && b'",
-            "make test && deploy",
-        ] {
-            assert!(!has_guard(&parse(line)), "{line}");
-        }
-    }
-
-    #[test]
-    fn flock_counts_if_it_gives_up_with_an_error() {
-        for line in [
-            "flock -n f job",
-            "cd a && nice /usr/bin/flock -xn f -c 'a; b'",
-            "flock -w 0 f job",
-            "(flock -n 9 && job) 9>f",
-        ] {
-            assert!(has_impatient_flock(&parse(line)), "{line}");
-        }
-        for line in
-            ["flock f job -n", "flock -n -E 0 f job", "flock -nE0 f job", "flock -n f job || true", "/flockherd/job -n"]
-        {
-            assert!(!has_impatient_flock(&parse(line)), "{line}");
         }
     }
 }

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::calls::{self, Call};
 use super::line::{self, BYTE_ORDER_MARK, Line};
 use super::names::{self, Proposal};
-use super::{Crontab, Entry, calls, split_words, variables_above};
+use super::{Crontab, Entry, split_words, variables_above};
 
 /// The options for Laravel's dispatcher. It reads the clock after it has booted, so a late start repeats the next minute.
 pub(crate) const DISPATCHER_OPTIONS: &str = "--overlap --attempts 1 --start-within 20s --wait-for-background";
@@ -22,10 +23,9 @@ pub(crate) struct Conversion {
 }
 
 /// Returns whether a command starts the tasks of the present minute, as `php artisan schedule:run` does.
-pub(crate) fn is_dispatcher(entry: &Entry) -> bool {
-    calls::parse(&entry.command.to_string_lossy())
-        .iter()
-        .any(|call| call.words.iter().any(|word| word == "schedule:run"))
+pub(crate) fn is_dispatcher(crontab: &Crontab, entry: &Entry) -> bool {
+    let variables = variables_above(&crontab.variables, entry.line);
+    calls::parse_with(&entry.command.to_string_lossy(), &variables).iter().any(Call::is_dispatcher)
 }
 
 /// Puts a name above each job that has none. `original` is what the `text` says.
@@ -84,7 +84,10 @@ fn comments(text: &[u8], original: &Crontab, users: &Users) -> BTreeMap<usize, S
             *number += 1;
             name = format!("{stem}-{number}");
         }
-        comments.insert(entry.line, if is_dispatcher(entry) { format!("{name} {DISPATCHER_OPTIONS}") } else { name });
+        comments.insert(
+            entry.line,
+            if is_dispatcher(original, entry) { format!("{name} {DISPATCHER_OPTIONS}") } else { name },
+        );
     }
     comments
 }

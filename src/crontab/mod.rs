@@ -4,6 +4,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod conversion;
+pub(crate) mod false_alarms;
 mod line;
 mod name_words;
 mod names;

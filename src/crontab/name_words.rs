@@ -4,23 +4,25 @@ use super::is_in;
 use super::wrappers::{file_name, is_assignment};
 
 /// The longest word, in bytes.
-const MAX_WORD: usize = 40;
+const MAX_WORD: usize = 80;
+
+const SEPARATORS: [char; 3] = ['-', '_', '.'];
 
 /// The longest run of letters in an argument. A longer one is probably random.
 const MAX_LETTERS: usize = 18;
 
 /// The directories that never name an application.
-const SYSTEM_DIRECTORIES: &str = "bin current dev etc gems home htdocs html httpdocs init.d latest lib libexec local log logs media mnt \
-    node_modules null opt php proc public public_html python release releases root \
-    ruby run rvm sbin share shared srv tmp usr var vendor venv vhosts www";
+const SYSTEM_DIRECTORIES: &str = "bin current dev etc gems home htdocs html httpdocs init.d latest lib libexec local log logs media \
+    mnt node_modules null opt php proc public public_html python release releases root ruby run rvm sbin share shared srv tmp usr \
+    var vendor venv vhosts www";
 
 /// The directories that name an application only if there is no better one.
-const VAGUE_DIRECTORIES: &str = "admin api app application apps backend build cli code commands console core cron cronjobs \
-    crons data default dist jobs maintenance prod production project script scripts server site src staging \
-    tasks tools util utils web";
+const VAGUE_DIRECTORIES: &str = "admin api app application apps backend build cli code commands console core cron cronjobs crons \
+    data default dist django frontend jobs laravel maintenance prod production project rails script scripts server site src staging \
+    symfony tasks tools util utils web";
 
 /// The directories inside of an application.
-const INNER_DIRECTORIES: &str = "app bin current lib public releases script scripts src vendor";
+const INNER_DIRECTORIES: &str = "app bin current lib public release releases script scripts src vendor";
 
 /// The last words in the names of options and variables whose values say what a job does. Any other value may be a secret.
 const TELLING_NAMES: &str = "action cmd command database db env environment frequency group interval job kind mode name period \
@@ -37,18 +39,25 @@ const FILE_ENDINGS: &str =
 
 /// Returns the word for a program or a script. A variable stands for the program that it is named after.
 pub(super) fn of_program(path: &str) -> Option<String> {
-    // A digit in the middle, as in `fail2ban`, is no version.
-    let is_stable = |part: &&str| {
-        let digits = part.matches(|c: char| c.is_ascii_digit()).count();
-        digits == 0 || digits == 1 && part.starts_with(char::is_alphabetic) && part.ends_with(char::is_alphabetic)
-    };
     let name = variable_as_word(without_ending(file_name(path).split(' ').next()?));
-    let parts = name.split_inclusive(['-', '_', '.']).filter(|part| is_stable(&part.trim_end_matches(['-', '_', '.'])));
-    let mut word: String = parts.collect();
-    if word.is_empty() {
-        word = name.chars().take_while(char::is_ascii_alphabetic).collect();
+    let mut word = String::new();
+    for piece in name.split_inclusive(SEPARATORS) {
+        let part = piece.trim_end_matches(SEPARATORS);
+        // A single digit between letters, as in `fail2ban`, is no version.
+        let has_inner_digit =
+            part.matches(char::is_numeric).count() == 1 && part.trim_matches(char::is_numeric) == part;
+        if let Some(kept) = if has_inner_digit { Some(part) } else { without_number(part) } {
+            word.extend([kept, &piece[part.len()..]]);
+        }
     }
-    plain(word.trim_matches(['-', '_', '.']))
+    plain(word.trim_matches(SEPARATORS))
+}
+
+/// Returns a part of a name without a number at its end. Returns `None` if it is a version or a hash.
+fn without_number(part: &str) -> Option<&str> {
+    let stem = part.trim_end_matches(char::is_numeric);
+    let is_word = stem.len() >= 3 && !stem.contains(char::is_numeric) && !stem.chars().all(|c| c.is_ascii_hexdigit());
+    (is_word || !part.contains(char::is_numeric)).then_some(stem)
 }
 
 /// Returns the words for the directories of a path, from the outermost one on.
@@ -73,12 +82,18 @@ fn with_parents(path: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn of_directory(name: &str) -> Option<String> {
     let name = variable_as_word(name);
-    let stem = match name.split_once(|c: char| c.is_ascii_digit()) {
-        // A version follows a separator, as in `shop-1.2`.
-        Some((before, _)) => ["-", "_", "-v"].iter().find_map(|end| before.strip_suffix(end))?,
-        None => &name,
-    };
-    plain(stem).filter(|stem| !is_in(SYSTEM_DIRECTORIES, stem))
+    let mut stem = String::new();
+    for piece in name.split_inclusive(SEPARATORS) {
+        let part = piece.trim_end_matches(SEPARATORS);
+        let kept = without_number(part).filter(|kept| *kept != "current");
+        stem.push_str(kept.unwrap_or_default());
+        // All that follows a version may belong to it.
+        if kept != Some(part) {
+            break;
+        }
+        stem.push_str(&piece[part.len()..]);
+    }
+    plain(stem.trim_end_matches(SEPARATORS)).filter(|stem| !is_in(SYSTEM_DIRECTORIES, stem))
 }
 
 pub(super) fn is_vague(directory: &str) -> bool {
@@ -119,9 +134,9 @@ pub(super) fn of_arguments(program: &str, arguments: &[String]) -> Vec<Argument>
         } else if argument.starts_with('-') || follows_mark {
         } else if is_assignment(argument) {
             words.extend(of_setting(argument).map(Argument::Detail));
-        } else if let Some((_, url)) = argument.split_once("://") {
+        } else if let Some(url) = as_url(argument) {
             words.extend(of_url(url));
-        } else if argument.contains('/') {
+        } else if is_path(argument) && (!is_value || argument.starts_with(['/', '~', '$', '.'])) {
             let mut parts = of_path(argument).into_iter();
             words.extend(parts.next().map(Argument::Object).into_iter().chain(parts.map(Argument::Detail)));
         } else if !is_value {
@@ -132,6 +147,18 @@ pub(super) fn of_arguments(program: &str, arguments: &[String]) -> Vec<Argument>
         previous = argument;
     }
     words
+}
+
+/// Returns a URL without its scheme. curl needs none.
+fn as_url(argument: &str) -> Option<&str> {
+    let has_host =
+        argument.split_once('/').is_some_and(|(host, _)| host.contains('.') && host.starts_with(char::is_alphanumeric));
+    argument.split_once("://").map(|(_, url)| url).or(has_host.then_some(argument))
+}
+
+/// Returns whether an argument is a path for sure. `scott/tiger` may be a login.
+fn is_path(argument: &str) -> bool {
+    argument.contains('/') && (argument.starts_with(['/', '~', '$', '.']) || without_ending(argument) != argument)
 }
 
 /// Returns the words for the file of a path and for its directories, from the innermost one on.
@@ -167,7 +194,7 @@ fn of_url(url: &str) -> Vec<Argument> {
         return Vec::new();
     }
     let (host, path) = location.split_once('/').unwrap_or((location, ""));
-    let site = host.rsplit('.').nth(1).and_then(harmless);
+    let site = host.rsplit('.').skip(1).find(|name| !is_in("ac co com edu gov net org", name)).and_then(harmless);
     let kind = if site.is_some() { Argument::Detail } else { Argument::Object };
     let mut words = Vec::from_iter(site.map(Argument::Object));
     if !has_secret_mark(host) {
@@ -211,7 +238,7 @@ fn harmless(word: &str) -> Option<String> {
 
 /// Returns a word if it is short, begins with a letter, and needs no quotes.
 fn plain(word: &str) -> Option<String> {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
+    let is_plain = word.chars().all(|c| c.is_alphanumeric() || "-_.:".contains(c));
     (is_plain && word.len() <= MAX_WORD && word.starts_with(char::is_alphabetic)).then(|| word.into())
 }
 
@@ -222,7 +249,7 @@ fn without_ending(name: &str) -> &str {
 /// Returns `shop` for `$SHOP_HOME`, and any other word as it is.
 fn variable_as_word(word: &str) -> String {
     let Some(name) = word.strip_prefix('$') else { return word.into() };
-    let name = name.trim_matches(['{', '}']).to_lowercase();
+    let name = name.trim_start_matches('{').split([':', '}']).next().unwrap_or_default().to_lowercase();
     let stem = ["_bin", "_dir", "_home", "_path", "_root"].iter().find_map(|end| name.strip_suffix(end));
     stem.unwrap_or(&name).into()
 }

@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use super::calls::{self, Call};
 use super::is_in;
 use super::name_words::{self, Argument};
-use super::wrappers::{file_name, is_wrapper};
+use super::wrappers::file_name;
 
 /// The programs that name a job only if it has no other one.
 const MINOR_PROGRAMS: &str = "cat conda date echo logger nvm printf rvm touch workon";
@@ -17,8 +17,8 @@ const VAGUE_VERBS: &str = "call cron exec image job r rake run runner runscript 
 /// How many words may tell a job from similar ones.
 const MAX_DIFFERENCES: usize = 3;
 
-/// A name of this length gets no further word.
-const LONG_NAME: usize = 80;
+/// The longest name without its application and its number, in bytes.
+const MAX_NAME: usize = 110;
 
 /// A name, and the words that may be added to it.
 pub(super) struct Proposal {
@@ -29,7 +29,7 @@ pub(super) struct Proposal {
 impl Proposal {
     /// Returns the proposal for a `command` with these `variables`, which `user` runs.
     pub(super) fn new(command: &str, variables: &BTreeMap<&str, &OsStr>, user: Option<&str>) -> Self {
-        let calls = calls::parse(&expand(command, variables));
+        let calls = calls::parse_with(command, variables);
         let is_work = |call: &Call| !call.is_set_up() && !call.is_test() && program_word(call).is_some();
         let is_minor = |call: &Call| call.program().is_some_and(|program| is_in(MINOR_PROGRAMS, file_name(program)));
         let main = calls.iter().position(|call| is_work(call) && !is_minor(call)).or(calls.iter().position(is_work));
@@ -93,7 +93,7 @@ impl Proposal {
     fn add(&mut self, word: &str) {
         if self.name.is_empty() {
             self.name = word.into();
-        } else if !self.has(word) && self.name.len() < LONG_NAME {
+        } else if !self.has(word) && self.name.len() + word.len() < MAX_NAME {
             self.name = format!("{}-{word}", self.name);
         }
     }
@@ -136,27 +136,6 @@ fn directories(calls: &[Call], words_of: fn(&str) -> Vec<String>) -> Vec<String>
     words
 }
 
-/// Replaces the variables that hold a path or the start of a command. Any other value may be a secret.
-fn expand(command: &str, variables: &BTreeMap<&str, &OsStr>) -> String {
-    let mut pieces = command.split('$');
-    let mut expanded = String::from(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        let (name, rest) = match piece.strip_prefix('{') {
-            Some(braced) => braced.split_once('}').unwrap_or_default(),
-            None => piece.split_at(piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(piece.len())),
-        };
-        let is_path_or_command = |value: &&str| {
-            let first = value.split(' ').next().unwrap_or_default();
-            first.starts_with(['/', '~']) || first.starts_with("./") || first == "cd" || is_wrapper(first)
-        };
-        match variables.get(name).and_then(|value| value.to_str()).filter(is_path_or_command) {
-            Some(value) if expanded.len() < 2 * command.len() + 4096 => expanded.extend([value, rest]),
-            _ => expanded.extend(["$", piece]),
-        }
-    }
-    expanded
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -184,6 +163,8 @@ mod tests {
             ("cd /srv/shop && docker compose run --rm importer", "shop-importer"),
             ("env - `cat /etc/environment` $(which php) -q tidy.php", "tidy"),
             ("with-env bash -c 'cd /srv/shop; rvm use 3 && rake tidy'", "shop-rake-tidy"),
+            ("cd /var/www/shop24.de/laravel && /opt/route53-update.sh", "shop-route-update"),
+            ("wget https://blog.example.co.uk/cron.php", "wget-example"),
             ("$RUN mail:send", "shop-artisan-mail:send"),
             ("$SHOP_HOME/bin/push.sh", "shop-push"),
             ("python3 -c 'print(1)'", "python"),
@@ -216,6 +197,7 @@ mod tests {
             "push --key-name sesame",
             "WORD=sesame push $WORD",
             "echo sesame | push",
+            "push scott/sesame -p abc/sesame example.org/hook/sesame ntfy.sh/sesame",
             "push me%word sesame",
             "push sesame42 SeSaMe xsesamekqzhtw secretsesame",
             "push https://me:sesame@example.org/ redis://:sesame/@host",

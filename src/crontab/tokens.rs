@@ -26,7 +26,9 @@ pub(super) fn split(mut text: &str) -> Vec<Token> {
         if after_descriptor.starts_with(['<', '>']) {
             text = after_descriptor;
         }
-        let Some(operator) = OPERATORS.into_iter().chain(["<", ">"]).find(|operator| text.starts_with(operator)) else {
+        let operator = OPERATORS.into_iter().chain(["<", ">"]).find(|operator| text.starts_with(operator));
+        // A test of arithmetic is one word.
+        let Some(operator) = operator.filter(|_| !text.starts_with("((")) else {
             tokens.push(Token::Word(take_word(&mut text)));
             continue;
         };
@@ -64,7 +66,7 @@ fn take_word(text: &mut &str) -> String {
                 }
             }
             (_, '`') => ends.push('`'),
-            (end, '(') if word.ends_with('$') || end == Some(')') => ends.push(')'),
+            (end, '(') if at == 0 || word.ends_with('$') || end == Some(')') => ends.push(')'),
             (_, '{') if word.ends_with('$') => ends.push('}'),
             (None, ' ' | '\t' | '\n' | '&' | '|' | ';' | '(' | ')' | '<' | '>') => {
                 length = at;

@@ -20,7 +20,7 @@ const WRAPPERS: [(Kind, &str, &str); 16] = [
     (Kind::Plain, "chronic,cronic,exec,nohup,npx,run-one,run-this-one,setsid,stdbuf,time,xvfb-run", ""),
     (Kind::Plain, "bundle exec,pipenv run,poetry run,rbenv exec,uv run", ""),
     (Kind::Plain, "env,ionice,nice,systemd-cat", "-C -c -n -p -t -u"),
-    (Kind::Plain, "runuser,sudo", "-g -u --user"),
+    (Kind::Plain, "doas,runuser,sudo", "-g -u --user"),
     (Kind::AfterOperand, "chrt,cronitor exec,envdir,gosu,setlock,setuidgid,su-exec,taskset", ""),
     (Kind::AfterOperand, "timeout", "-k -s"),
     (Kind::AfterOperand, "flock", "-E -w --conflict-exit-code --timeout --wait"),

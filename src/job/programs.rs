@@ -80,13 +80,16 @@ fn paths<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let is_no_program =
         |word: &&str| word.contains('=') || word.starts_with(|c: char| "-<>".contains(c) || c.is_ascii_digit());
     let is_script = |word: &&str| SCRIPT_ENDINGS.iter().any(|ending| word.ends_with(ending));
+    let mut words = words;
+    while let [wrapper, arguments @ ..] = words
+        && WRAPPERS.contains(&file_name(wrapper))
+    {
+        words = &arguments[arguments.iter().copied().take_while(is_no_program).count()..];
+    }
     let [program, ref arguments @ ..] = *words else { return Vec::new() };
     let (options, operands) = arguments.split_at(arguments.iter().take_while(|word| word.starts_with('-')).count());
     let has_option = |letter| options.iter().any(|word| !word.starts_with("--") && word.ends_with(letter));
     match (file_name(program), operands.first()) {
-        (name, _) if WRAPPERS.contains(&name) => {
-            paths(&arguments[arguments.iter().copied().take_while(is_no_program).count()..])
-        }
         (name, Some(script)) if name.ends_with("sh") && has_option('c') => {
             let words_of = |command: &'a str| command.split_whitespace().skip_while(is_no_program).collect::<Vec<_>>();
             commands(script)
@@ -141,6 +144,11 @@ mod tests {
         ] {
             assert_eq!(checksum_with_paths(one) == checksum_with_paths(other), is_same, "{one}");
         }
+    }
+
+    #[test]
+    fn many_wrappers_need_no_deep_stack() {
+        assert_eq!(checksum_with_paths(&("nice ".repeat(19_000) + "job")), checksum_with_paths("job"));
     }
 
     #[test]

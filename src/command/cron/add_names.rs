@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::file::CrontabFile;
-use super::{advice, reader, user_column};
+use super::user_column::{self, Evidence};
+use super::{advice, reader};
 use crate::cli::args;
 use crate::codes::log_warn;
 use crate::command::view::messages;
@@ -18,16 +19,17 @@ pub(super) fn run(file: &CrontabFile, only_user: Option<&str>, global: &args::Gl
     let original = Crontab::parse(&text);
     let (users, mut remarks) = match only_user {
         Some(user) => {
-            let users = user_column::possible_users(&original);
+            let users = user_column::possible_users(&original, only_user);
             let left_out = left_out(&original, &users, user, file)?;
             (users, left_out)
         }
-        None => (user_column::likely_users(&original), Vec::new()),
+        // Hosts that convert the same file have to agree on its names.
+        None => (user_column::likely_users(&original, Evidence::Text), Vec::new()),
     };
     let Conversion { text, crontab, named } = conversion::convert(&text, &original, &users, only_user);
     output::print_bytes(&text).map_err(|error| ExitError::os("cannot write to stdout", &error))?;
 
-    for entry in crontab.entries.iter().filter(|entry| named.contains(&entry.line) && is_dispatcher(entry)) {
+    for entry in crontab.entries.iter().filter(|entry| named.contains(&entry.line) && is_dispatcher(&crontab, entry)) {
         let message = format!(
             "added '{DISPATCHER_OPTIONS}' for 'schedule:run', so that a slow task drops no minute; a command that runs on \
              gives no alarm, and withoutOverlapping() needs a cache that all hosts share"
@@ -53,7 +55,7 @@ pub(super) fn run(file: &CrontabFile, only_user: Option<&str>, global: &args::Gl
 fn left_out(crontab: &Crontab, users: &Users, user: &str, file: &CrontabFile) -> Result<Vec<Remark>, ExitError> {
     if users.values().all(|other| other != user) {
         let likely: BTreeSet<_> =
-            user_column::likely_users(crontab).into_values().map(|it| format!("'{it}'")).collect();
+            user_column::likely_users(crontab, Evidence::Host).into_values().map(|it| format!("'{it}'")).collect();
         let remedy = match Vec::from_iter(likely).join(", ") {
             list if list.is_empty() => "if it has no column with users, leave '--user' out".into(),
             list => format!("it has jobs of {list}"),

@@ -8,30 +8,37 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use super::jobs::{Job, Jobs};
+use super::shell_syntax;
+use super::user_column::{self, Evidence};
 use super::variables::{ALARM, RECOVERY};
-use super::{shell_syntax, user_column};
 use crate::config::CRON_TZ;
 use crate::crontab::calls::{self, Call};
 use crate::crontab::conversion::{DISPATCHER_OPTIONS, is_dispatcher};
 use crate::crontab::wrappers::is_assignment;
-use crate::crontab::{self, Crontab, Entry, Remark, Variable, is_in, variables_above};
+use crate::crontab::{self, Crontab, Entry, Remark, Variable, false_alarms, is_in, variables_above};
 use crate::sys;
 
 const GUARD: &str = "if this test is false, the job fails and gives an alarm, while cron is silent; write 'if TEST; then …; \
                      fi', and add '@%H' to the name if the result depends on the host";
 
-const FLOCK: &str = "if 'flock -n' finds its file locked, the job fails and gives an alarm, while cron is silent; remove \
-                     flock, because a job never overlaps itself, or give it '-E 0'";
+const FLOCK: &str = "if 'flock -n' finds its file locked, the job fails and gives an alarm, while cron is silent; give it \
+                     '-E 0', or replace it with the same '--also KEY' for all jobs that lock that file";
+
+const LOCKED_DISPATCHER: &str =
+    "flock keeps 'schedule:run' from overlapping, so a slow task drops later minutes; remove flock";
+
+const FILTER: &str =
+    "'grep -v' fails if it prints nothing, and the job then gives an alarm; remove the filter, or add '|| true'";
 
 pub(super) const QUOTED: &str =
     "the whole command is in quotes, so the shell takes it for the name of a program; remove the quotes";
 
 /// The variables that each shell has, or that dlock gives to a job.
-const ALWAYS_SET: &str = "PATH PWD SHELL BASH DLOCK_KEY DLOCK_SCHEDULED DLOCK_ATTEMPT";
+const ALWAYS_SET: &str = "LOGNAME PATH PWD SHELL BASH DLOCK_KEY DLOCK_SCHEDULED DLOCK_ATTEMPT";
 
 /// Returns the warnings about a `crontab` that has these `jobs` and `errors`.
 pub(super) fn find(crontab: &Crontab, jobs: &Jobs, errors: &[Remark]) -> Vec<Remark> {
-    let users = user_column::likely_users(crontab);
+    let users = user_column::likely_users(crontab, Evidence::Host);
     let mut remarks = Vec::new();
     let mut syntax = Syntax::default();
     for entry in &crontab.entries {
@@ -46,7 +53,7 @@ pub(super) fn find(crontab: &Crontab, jobs: &Jobs, errors: &[Remark]) -> Vec<Rem
         let command = String::from_utf8_lossy(command);
         let mut messages = of_command(&command, &variables);
         // A line with '%' has its own error.
-        if entry.schedule.is_some() {
+        if entry.schedule.is_some() || !command.contains('%') {
             messages.extend(syntax.check(&variables, "the command", command.as_ref().as_ref()));
         }
         remarks.extend(messages.into_iter().map(|message| Remark::new(entry.line, message)));
@@ -65,26 +72,33 @@ pub(super) fn find(crontab: &Crontab, jobs: &Jobs, errors: &[Remark]) -> Vec<Rem
 }
 
 fn of_command(command: &str, variables: &BTreeMap<&str, &OsStr>) -> Vec<String> {
-    let calls = calls::parse(command);
-    let mut messages = Vec::new();
-    if calls::has_guard(&calls) {
-        messages.push(GUARD.into());
-    }
-    if calls::has_impatient_flock(&calls) {
-        messages.push(FLOCK.into());
-    }
-    if let Some([word]) = calls.first().map(|call| &call.words[..])
-        && command.trim_start().starts_with(['"', '\''])
-        && word.contains(' ')
-        && !Path::new(word).exists()
-    {
-        messages.push(QUOTED.into());
-    }
+    let calls = calls::parse_with(command, variables);
+    let is_locked_dispatcher =
+        calls.iter().any(Call::is_dispatcher) && calls.iter().any(|it| it.flock_arguments().is_some());
+    let findings = [
+        (false_alarms::has_guard(&calls), GUARD),
+        (false_alarms::has_impatient_flock(&calls) && !is_locked_dispatcher, FLOCK),
+        (is_locked_dispatcher, LOCKED_DISPATCHER),
+        (false_alarms::has_last_filter(&calls), FILTER),
+        (command.trim_start().starts_with(['"', '\'']) && is_one_word(&calls), QUOTED),
+    ];
+    let mut messages: Vec<String> =
+        findings.into_iter().filter(|(is_found, _)| *is_found).map(|(_, it)| it.into()).collect();
     let is_set = |name: &&str| variables.contains_key(name) || env::var_os(name).is_some() || is_in(ALWAYS_SET, name);
-    for name in first_words(&calls).into_iter().flat_map(needed_variables).filter(|name| !is_set(name)) {
+    for name in first_words(&calls::parse(command)).into_iter().flat_map(needed_variables).filter(|name| !is_set(name))
+    {
         messages.push(format!("the command begins with '${name}', which is not set here; set it above the job"));
     }
     messages
+}
+
+/// Returns whether the first call is a single word with blanks, which is no path such as `/srv/my app/run`.
+fn is_one_word(calls: &[Call]) -> bool {
+    let Some([word]) = calls.first().map(|call| &call.words[..]) else { return false };
+    let Some((start, end)) = word.split_once(' ') else { return false };
+    let is_path =
+        start.contains('/') && end.contains('/') && end.starts_with(char::is_alphanumeric) && !end.contains(" /");
+    !is_path && !Path::new(word).exists()
 }
 
 /// Returns the first word of a line, or the directory of each first `cd` and the word after them. No command has set a variable by then.
@@ -142,7 +156,7 @@ fn changes_directory(entry: &Entry) -> bool {
 
 fn of_dispatchers<'a>(crontab: &'a Crontab, jobs: &Jobs) -> impl Iterator<Item = Remark> + use<'a> {
     let exclusive: BTreeSet<usize> = jobs.all.iter().filter(|job| !job.overlaps()).map(|job| job.number).collect();
-    let is_affected = move |entry: &&Entry| exclusive.contains(&entry.line) && is_dispatcher(entry);
+    let is_affected = move |entry: &&Entry| exclusive.contains(&entry.line) && is_dispatcher(crontab, entry);
     crontab.entries.iter().filter(is_affected).map(|entry| {
         let message =
             format!("one slow task of 'schedule:run' would drop the tasks of later minutes; add '{DISPATCHER_OPTIONS}' to its name");
@@ -154,13 +168,18 @@ fn of_dispatchers<'a>(crontab: &'a Crontab, jobs: &Jobs) -> impl Iterator<Item =
 fn of_repeated_commands(jobs: &Jobs) -> Vec<Remark> {
     let mut groups: BTreeMap<_, Vec<&Job>> = BTreeMap::new();
     for job in jobs.all.iter().filter(|job| !job.overlaps()) {
-        let script = job.script();
-        if calls::parse(&script).iter().all(Call::is_set_up) {
+        let calls = calls::parse(&job.script());
+        if calls.iter().all(Call::is_set_up) {
             continue;
         }
+        // Another log makes no other command.
+        let is_data =
+            |file: &String| !file.contains("log") && !file.starts_with("/dev/") && file.parse::<u8>().is_err();
+        let words =
+            calls.into_iter().flat_map(|call| call.words.into_iter().chain(call.files.into_iter().filter(is_data)));
         let mut variables = jobs.variables_of(job);
         variables.retain(|name, _| !name.starts_with("DLOCK_") && !["MAILTO", CRON_TZ].contains(name));
-        groups.entry((script.split_whitespace().collect::<Vec<_>>().join(" "), variables)).or_default().push(job);
+        groups.entry((words.collect::<Vec<_>>(), variables)).or_default().push(job);
     }
     let has_common_key =
         |group: &[&Job]| group[0].keys().iter().any(|key| group.iter().all(|job| job.keys().contains(key)));

@@ -42,7 +42,7 @@ const NARROWING: [Narrowing; 3] =
 pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let crontab = Crontab::parse(&file.read()?);
     let Reading { jobs, has_store, mut errors, mut warnings, .. } = reader::read(&crontab, global, None);
-    let faults = Vec::from_iter(check_commands(&crontab, &jobs).into_iter().chain(check_alarms(&jobs)));
+    let faults: Vec<_> = check_commands(&crontab, &jobs).into_iter().chain(check_alarms(&jobs)).collect();
     let mut codes = Vec::from_iter((!errors.is_empty()).then_some(Code::Config));
     errors.extend(faults.iter().map(|(line, fault)| Remark::new(*line, fault.error.to_string())));
     warnings.extend(Remark::join(advice::find(&crontab, &jobs, &errors)));

@@ -36,6 +36,9 @@ fn each_line_that_behaves_otherwise_gets_one_warning_with_its_remedy() {
     for (text, line, words) in [
         ("@daily [ -d /mnt ] && ls", 1, "write 'if TEST; then …; fi'"),
         ("@daily flock -n lock ls", 1, "'-E 0'"),
+        ("LOCK=flock --wait 0 lock\n@daily $LOCK ls", 2, "the same '--also KEY'"),
+        ("# dlock: k --overlap\n* * * * * flock -n lock ls schedule:run", 2, "remove flock"),
+        ("@daily ls 2>&1 | grep -v noise", 1, "'|| true'"),
         ("RANDOM_DELAY=30\n@daily ls", 1, "write '~'"),
         ("HOME=/tmp\n@daily ls", 1, "does not start the jobs in HOME"),
         ("@daily ls\nCRON_TZ=UTC", 2, "move it above"),
@@ -44,7 +47,7 @@ fn each_line_that_behaves_otherwise_gets_one_warning_with_its_remedy() {
         ("SHELL=/bin/bash\n@daily ls sesame )", 2, "/bin/bash cannot parse"),
         ("@daily \"$HOME/job sesame\" >log", 1, "remove the quotes"),
         ("@daily cd / && ${UNSET}/job", 1, "'$UNSET', which is not set"),
-        ("@daily ls\n@hourly id\n@weekly ls", 1, "add the same '--also KEY'"),
+        ("@daily ls\n@hourly id\n@weekly ls >>a.log 2>&1", 1, "add the same '--also KEY'"),
         ("# dlock: k\n* * * * * ls schedule:run", 2, "add '--overlap --attempts 1"),
     ] {
         let [adding, dry_run] = messages(&store, text);
@@ -69,6 +72,7 @@ fn lines_that_behave_as_under_cron_get_no_warning() {
         "HOME=/tmp\nCRON_TZ=UTC\n@daily cd /tmp && ls",
         "APP=/bin\n@daily $APP/ls\n@daily ${UNSET:-/bin}/ls\n@daily . ./profile && $UNSET/job\n@daily '/bin/ls'",
         "SHELL=/bin/bash\n@daily cat <(ls)",
+        "@daily \"$HOME/my app/run\"\n@daily ls >daily\n@weekly ls >weekly",
         "DB=a\n@daily ls\nDB=b\n@daily ls",
         "DLOCK_OPTIONS=--also db\n@daily ls\n@hourly ls",
     ] {
@@ -114,6 +118,9 @@ fn a_likely_user_is_known_from_a_missing_program() {
         "nobody dump",
         "shop cd /tmp && dump",
         "shop /usr/bin/shop import",
+        "git cd /tmp && dump",
+        "mysql mysqldump shop",
+        "no-such-user /srv/cron.php",
         "no-such-user dump --all",
         "no-such-user /opt/blog/bin/tidy",
         "no-such-user php cron.php",
@@ -128,6 +135,7 @@ fn a_likely_user_is_known_from_a_missing_program() {
         "node /srv/shop/bin/www",
         "no-such-tool sync /a /b",
         "no-such-tool /etc/tool.conf",
+        "no-such-tool /srv/bin/tidy.dll",
         "npm test",
         "wrap php cron.php",
         "shop import",
@@ -135,6 +143,17 @@ fn a_likely_user_is_known_from_a_missing_program() {
     ] {
         assert_eq!(names_option(command), [false; 2], "{command}");
     }
+}
+
+#[test]
+fn the_names_do_not_depend_on_the_programs_of_the_host() {
+    let store = Store::new();
+    let text = "PATH=.\n@daily wrap /srv/bin/tidy\n@daily deploy now\n";
+    let without_programs = check(&store, text, &["--add-names"]).stdout;
+    for program in ["wrap", "deploy"] {
+        symlink("/bin/true", store.path(program)).expect("a link");
+    }
+    assert_eq!(check(&store, text, &["--add-names"]).stdout, without_programs);
 }
 
 #[test]
