@@ -233,10 +233,7 @@ impl GuardianLoop<'_> {
                 self.start(env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect())?;
             }
             GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
-            GuardianMessage::ForgetLeases => {
-                self.deadline = None;
-                self.signs_of_life.clear();
-            }
+            GuardianMessage::CloseSignsOfLife => self.signs_of_life.clear(),
             GuardianMessage::Pass(number, at) => self.pending_signals.push_back((number, BootInstant::since_boot(at))),
             GuardianMessage::Stop(kill_after) => self.stop(kill_after),
             GuardianMessage::Kill => return self.kill(false).map(|never| match never {}),

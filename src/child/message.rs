@@ -17,8 +17,8 @@ pub(super) enum GuardianMessage {
     Start(Vec<(String, Option<Value>)>, Option<Duration>),
     /// Kill all processes of the command at this time since boot, or never. This replaces the previous deadline.
     Deadline(Option<Duration>),
-    /// Let the command go on without a deadline, and close the file descriptors of `Start`.
-    ForgetLeases,
+    /// Close the file descriptors of `Start`, because dlock is about to release the leases of a running command.
+    CloseSignsOfLife,
     /// Forward the signal with this number to the command. dlock has received it at this time since boot.
     Pass(i32, Duration),
     /// Ask all processes of the command to end, and kill the remaining ones after this time.

@@ -192,14 +192,18 @@ impl Guardian {
     ///
     /// The leases last until their `deadlines` unless they are renewed. `announce` is called once for each [`StopReason`].
     /// A command that can no longer be guarded is stopped with [`StopReason::Lost`], whatever the policy.
-    #[expect(clippy::missing_panics_doc, reason = "only a time limit ends the supervision early")]
     pub fn supervise(
         &self,
         deadlines: JointDeadline,
         events: &mut EventLoop,
-        announce: impl FnMut(&StopReason),
+        mut announce: impl FnMut(&StopReason),
     ) -> Outcome {
-        Supervisor::new(self, deadlines).run(events, None, announce).expect("the supervision has no time limit")
+        let mut supervisor = Supervisor::new(self, deadlines);
+        loop {
+            if let Some(outcome) = supervisor.run(events, None, &mut announce) {
+                return outcome;
+            }
+        }
     }
 
     /// Kills all processes of the command without the guardian. They are `overdue` if the guardian was late with a stop.

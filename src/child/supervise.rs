@@ -126,7 +126,7 @@ impl State {
     }
 
     /// Applies the earliest deadline of all leases, and returns it.
-    fn apply_deadline(&mut self) -> Option<Deadline> {
+    pub(super) fn apply_deadline(&mut self) -> Option<Deadline> {
         let earliest = self.deadlines.earliest().map(|(deadline, _)| deadline);
         // The guardian kills the tree one margin before the deadline. If it fails, dlock takes over half a margin
         // later.
@@ -202,7 +202,7 @@ impl State {
         if self.is_stopping() { Vec::new() } else { vec![self.stop(now)] }
     }
 
-    fn stop_for(&mut self, now: BootInstant, stop_reason: StopReason) -> Vec<Action> {
+    pub(super) fn stop_for(&mut self, now: BootInstant, stop_reason: StopReason) -> Vec<Action> {
         let stop = self.policy.stop_when_lost || !matches!(stop_reason, StopReason::Lost(..));
         let mut actions = Vec::new();
         if matches!(self.stop_reason, None | Some(StopReason::MaxRun)) && stop_reason != StopReason::MaxRun
@@ -276,7 +276,6 @@ impl State {
     /// Ignores all further events of the leases.
     pub(super) fn forget_leases(&mut self) {
         self.deadlines = JointDeadline::default();
-        self.apply_deadline();
     }
 
     fn is_stopping(&self) -> bool {

@@ -46,7 +46,7 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    /// Does the same as [`Guardian::supervise`]. Returns `None` if the command has not ended `until` then.
+    /// Does the same as [`Guardian::supervise`]. Returns `None` at the time `until`, and after [`Event::Waited`].
     pub(crate) fn run(
         &mut self,
         events: &mut EventLoop,
@@ -54,19 +54,23 @@ impl<'a> Supervisor<'a> {
         mut announce: impl FnMut(&StopReason),
     ) -> Option<Outcome> {
         let guardian = self.guardian;
+        let mut is_interrupted = false;
         loop {
             let signals = self.waiting_signals.take(&guardian.socket, self.actions.front());
             if let Err(failure) = signals.iter().try_for_each(|message| guardian.send(message)) {
                 self.learn(News::SyscallFailed(failure));
             }
             let Some(action) = self.actions.pop_front() else {
-                let due = self.state.due().into_iter().chain(until).min();
-                let news = guardian.wait(events, due, !self.waiting_signals.is_empty());
-                let is_time = matches!(news, News::Time) && until.is_some_and(|until| until.left().is_zero());
-                self.learn(news);
-                if is_time && self.actions.is_empty() {
+                if is_interrupted {
                     return None;
                 }
+                let due = self.state.due().into_iter().chain(until).min();
+                let news = guardian.wait(events, due, !self.waiting_signals.is_empty());
+                is_interrupted = match news {
+                    News::Time => until.is_some_and(|until| until.left().is_zero()),
+                    _ => matches!(news, News::Event(Event::Waited)),
+                };
+                self.learn(news);
                 continue;
             };
             match action {
@@ -91,10 +95,21 @@ impl<'a> Supervisor<'a> {
         self.command.is_some() && self.state.is_undisturbed()
     }
 
-    /// Lets the command go on without its leases. The caller may release them afterwards.
-    pub(crate) fn forget_leases(&mut self) {
+    /// Lets the caller release the leases of the running command. Their last deadline stays, and their events no longer count.
+    pub(crate) fn prepare_release(&mut self) {
         self.state.forget_leases();
-        self.send(&GuardianMessage::ForgetLeases);
+        self.send(&GuardianMessage::CloseSignsOfLife);
+    }
+
+    /// Lets the command go on after that release has succeeded.
+    pub(crate) fn remove_deadline(&mut self) {
+        self.state.apply_deadline();
+        self.send(&GuardianMessage::Deadline(None));
+    }
+
+    /// Treats the leases as lost after that release has failed.
+    pub(crate) fn lose_lease(&mut self, why: String) {
+        self.actions.extend(self.state.stop_for(BootInstant::now(), StopReason::Lost(None, why)));
     }
 
     fn learn(&mut self, news: News) {

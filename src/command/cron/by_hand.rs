@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
 
 use nix::unistd::dup2_stdin;
 
@@ -47,7 +46,7 @@ pub(super) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
         plan.repeats = again;
         if job.overlaps() {
             let message = format!("'{}' runs on without its key", job.key);
-            plan.overlap = Some(Arc::new(move || tell(MessageCode::JobRunsOn, &message)));
+            plan.overlap = Some(Box::new(move || tell(MessageCode::JobRunsOn, &message)));
         }
         plan.has_store_of_crontab =
             jobs.overrides.names_store() && global.store.is_none() && global.store_file.is_none();

@@ -6,7 +6,7 @@ use std::ffi::{CStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::sync::Arc;
+use std::rc::Rc;
 
 use log::LevelFilter;
 use nix::sys::prctl;
@@ -91,7 +91,7 @@ pub(super) enum AttemptResult {
 }
 
 struct JobProcess {
-    channel: Arc<OwnedFd>,
+    channel: Rc<OwnedFd>,
     output: Option<JobOutput>,
     /// When the command has started, and with which fence.
     started: Option<(BootInstant, Fence)>,
@@ -180,7 +180,7 @@ impl JobProcess {
         let channel = io::stdin().as_fd().try_clone_to_owned()?;
         dup2_stdin(File::open("/dev/null")?)?;
         let (order, _) = channel::receive(&channel)?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((Self { channel: Arc::new(channel), output: None, started: None, attempt: String::new() }, order))
+        Ok((Self { channel: Rc::new(channel), output: None, started: None, attempt: String::new() }, order))
     }
 
     /// Takes the steps of a run.
@@ -204,9 +204,9 @@ impl JobProcess {
         };
         supervision.stop_on(STOP_SIGNAL);
         if overlaps {
-            let channel = Arc::clone(&self.channel);
+            let channel = Rc::clone(&self.channel);
             let message = format!("'{name}' runs on without its key");
-            plan.overlap = Some(Arc::new(move || {
+            plan.overlap = Some(Box::new(move || {
                 // A loop that has died needs no news.
                 let _ = channel::send(&channel, &News::RanOn, &[]);
                 tell(MessageCode::JobRunsOn, &message);

@@ -3,7 +3,7 @@
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
-use super::overlap::{Overlap, Release};
+use super::overlap::Overlap;
 use super::report::{self, RunReport};
 use super::{Run, Supervision, start_error};
 use crate::child::{Outcome, Policy, StopReason, Supervisor};
@@ -47,12 +47,11 @@ impl Run<'_> {
     /// Forwards signals to the command, and stops it if a lease is lost. Returns when it has ended.
     fn supervise(&mut self) -> Outcome {
         let mut overlap = self.plan_overlap();
-        let mut release = None;
         let plan = &self.plan.options;
         let Supervision { guardian, events, .. } = &mut self.supervision;
         let mut supervisor = Supervisor::new(guardian, self.leases.deadlines().clone());
         let mut outcome = loop {
-            let until = overlap.as_ref().map(Overlap::wake_time);
+            let until = overlap.as_ref().and_then(Overlap::wake_time);
             let outcome = supervisor.run(events, until, |verdict| match verdict {
                 StopReason::Lost(_, why) if guardian.has_failed() => announce_fault(plan, why, self.report),
                 _ => announce(plan, &self.leases, verdict, self.report),
@@ -60,13 +59,13 @@ impl Run<'_> {
             if let Some(outcome) = outcome {
                 break outcome;
             }
-            release = overlap.as_ref().and_then(|overlap| overlap.release_if_due(&mut supervisor, &mut self.leases));
-            if release.is_some() {
-                overlap = None;
-                self.report.set_ran_on();
+            if let Some(overlap) = &mut overlap {
+                overlap.advance(&mut supervisor, &mut self.leases, events.sender(), self.report);
             }
         };
-        release.into_iter().for_each(Release::wait);
+        if let Some(overlap) = overlap {
+            overlap.finish(&plan.request.key, self.report);
+        }
         self.report.set_command_status(outcome.status);
         // A run that waits for background work fails if that work is killed.
         if let Some(number) = guardian.background_signal()

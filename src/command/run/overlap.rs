@@ -1,81 +1,132 @@
 //! Releases the key of a job with `--overlap` while its command goes on.
+//!
+//! The command keeps the deadline of its lease until the store has recorded the success. Otherwise a further attempt for the
+//! same time could run beside it.
 
 use std::mem;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use super::RunReport;
 use crate::child::Supervisor;
 use crate::clock::BootInstant;
-use crate::codes::log_warn;
-use crate::command::lease::acquire::release_all;
+use crate::codes::{log_error, log_warn};
+use crate::event::Event;
+use crate::event_loop::EventSender;
 use crate::holder::{LeaseSet, host_time};
-use crate::model::{CommandExit, HostTime, Occurrence};
+use crate::model::{CommandExit, HostTime, Key, Occurrence, Released};
 use crate::{signal, sys};
 
 /// The longest sleep. The wall clock may be set.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 
 /// What the caller does after the release.
-pub(in crate::command) type OnRelease = Arc<dyn Fn() + Send + Sync>;
+pub(in crate::command) type OnRelease = Box<dyn Fn()>;
 
-/// The plan to release the key of a running command.
+/// The early release of a key.
 pub(super) struct Overlap {
-    due: HostTime,
+    stage: Stage,
     /// The success that the release records.
     success: CommandExit,
     on_release: OnRelease,
 }
 
-/// A release in a thread of its own, so that a slow store delays neither a signal nor `--max-run`.
-pub(super) struct Release(Receiver<()>);
+enum Stage {
+    Planned(HostTime),
+    /// A thread sends the result. So a slow store delays neither a signal nor `--max-run`.
+    Releasing(Receiver<Result<(), String>>),
+    Over,
+}
 
 impl Overlap {
     /// Plans the release for a command that has just started for a scheduled time.
     pub(super) fn new(occurrence: Occurrence, success: CommandExit, on_release: OnRelease) -> Self {
-        Self { due: release_time(occurrence, host_time()), success, on_release }
+        Self { stage: Stage::Planned(release_time(occurrence, host_time())), success, on_release }
     }
 
-    /// Returns when to call [`Self::release_if_due`].
-    pub(super) fn wake_time(&self) -> BootInstant {
-        let left = self.due.since(host_time());
-        BootInstant::now().after(if left.is_zero() { MAX_SLEEP } else { left.min(MAX_SLEEP) })
+    /// Returns when to call [`Self::advance`]. The caller also does that after [`Event::Waited`].
+    pub(super) fn wake_time(&self) -> Option<BootInstant> {
+        let Stage::Planned(due) = self.stage else { return None };
+        let left = due.since(host_time());
+        Some(BootInstant::now().after(if left.is_zero() { MAX_SLEEP } else { left.min(MAX_SLEEP) }))
     }
 
-    /// Takes the `leases`, and begins to release them. Returns `None` if the command keeps them for now.
-    pub(super) fn release_if_due(&self, supervisor: &mut Supervisor, leases: &mut LeaseSet) -> Option<Release> {
-        if host_time() < self.due || !supervisor.is_undisturbed() {
-            return None;
-        }
-        let (hand_over, handed) = mpsc::channel();
-        let (running, ended) = mpsc::channel();
-        let success = self.success.clone();
-        let on_release = Arc::clone(&self.on_release);
-        let release = move || {
-            let Ok(leases) = handed.recv() else { return };
-            if let Some(key) = release_all(leases, &|_| Some(success.clone()), false) {
-                log_warn!(Lost, "lost '{key}' just before its release; the command goes on without it");
+    /// Takes the `leases` if their release is due, or acts on the result of that release.
+    pub(super) fn advance(
+        &mut self,
+        supervisor: &mut Supervisor,
+        leases: &mut LeaseSet,
+        events: EventSender,
+        report: &mut RunReport,
+    ) {
+        match &self.stage {
+            Stage::Planned(due) if *due <= host_time() && supervisor.is_undisturbed() => {
+                self.begin(supervisor, leases, events);
             }
-            on_release();
-            drop(running);
-        };
-        if let Err(error) = signal::spawn("release", release) {
-            log_warn!(SystemError, "cannot start a thread for '--overlap': {}; trying again", sys::words(&error));
-            return None;
+            Stage::Releasing(result) => {
+                match result.try_recv() {
+                    Ok(Ok(())) => {
+                        supervisor.remove_deadline();
+                        self.confirm(report);
+                    }
+                    Ok(Err(why)) => supervisor.lose_lease(why),
+                    Err(_) => return,
+                }
+                self.stage = Stage::Over;
+            }
+            Stage::Planned(_) | Stage::Over => {}
         }
-        supervisor.forget_leases();
+    }
+
+    /// Waits for a release of the `key` that has outlasted the command.
+    pub(super) fn finish(self, key: &Key, report: &mut RunReport) {
+        let Stage::Releasing(result) = &self.stage else { return };
+        match result.recv().expect("the thread sends its result") {
+            Ok(()) => self.confirm(report),
+            Err(why) => log_error!(NotReleased, "'{key}': {why}"),
+        }
+    }
+
+    fn begin(&mut self, supervisor: &mut Supervisor, leases: &mut LeaseSet, events: EventSender) {
+        let (hand_over, handed) = mpsc::channel();
+        let (send_result, result) = mpsc::channel();
+        let success = self.success.clone();
+        let work = move || {
+            let Ok(leases) = handed.recv() else { return };
+            // The run waits for the result, unless it has panicked.
+            let _ = send_result.send(release(leases, &success));
+            events.send(Event::Waited);
+        };
+        if let Err(error) = signal::spawn("release", work) {
+            return log_warn!(
+                SystemError,
+                "cannot start a thread for '--overlap': {}; trying again",
+                sys::words(&error)
+            );
+        }
+        supervisor.prepare_release();
         let none = LeaseSet::new(Arc::clone(leases.store()));
         hand_over.send(mem::replace(leases, none)).expect("the thread waits for the leases");
-        Some(Release(ended))
+        self.stage = Stage::Releasing(result);
+    }
+
+    fn confirm(&self, report: &mut RunReport) {
+        report.set_ran_on();
+        (self.on_release)();
     }
 }
 
-impl Release {
-    /// Waits until the store has answered, or dlock has given up.
-    pub(super) fn wait(self) {
-        // The thread sends nothing. Its end closes the channel.
-        let _ = self.0.recv();
-    }
+/// Releases the only lease of a run, and ends the sessions with its store.
+fn release(mut leases: LeaseSet, success: &CommandExit) -> Result<(), String> {
+    let mut result = Ok(());
+    leases.release(&|_| Some(success.clone()), |_, _, released| match released {
+        Ok(Released::NotYours) => result = Err("the lease no longer existed at its release".into()),
+        Ok(_) => {}
+        Err(error) => result = Err(format!("cannot record that the command runs on: {error}")),
+    });
+    leases.store().close();
+    result
 }
 
 /// Returns when a command that has `started` for a scheduled time gives up its key.

@@ -21,7 +21,7 @@ struct Group<'a> {
 }
 
 /// Runs a test on a new server that has the clock of [`WallClock::set`].
-fn on_server(test: fn(&Store, &Server)) {
+pub(super) fn on_server(test: fn(&Store, &Server)) {
     if !has(REDIS) {
         return;
     }

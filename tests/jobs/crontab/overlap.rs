@@ -5,10 +5,12 @@ use std::fs;
 use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
-use serde_json::Value;
 
 use super::alarm::{ALARM, alarms, await_alarm};
+#[cfg(feature = "redis")]
+use super::hosts_alarm::on_server;
 use super::{HOLD, Hosts, Loop, NOTE, check, cron, starts, write};
+use crate::support::schema::assert_schema;
 use crate::support::{Store, await_number, is_alive, wait_for};
 
 /// Starts a loop whose job runs each minute from 03:00 on, and waits for the first start.
@@ -28,7 +30,9 @@ fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_no_ala
     hosts.set("03:00:31");
     running.await_log("'k' runs on without its key");
     assert!(hosts.run(&["history", "k"]).stdout.contains("ran on"));
-    let jobs: Value = serde_json::from_str(&hosts.run(&["jobs", "k", "--json"]).stdout).expect("JSON");
+    assert_schema("status", &hosts.run(&["status", "k", "--json"]).stdout);
+    assert_schema("history", &hosts.run(&["history", "k", "--json"]).stdout);
+    let jobs = assert_schema("jobs", &hosts.run(&["jobs", "k", "--json"]).stdout);
     assert_eq!((&jobs["jobs"][0]["state"], &jobs["jobs"][0]["ran_on"]), (&"ok".into(), &true.into()));
 
     running.signal(SIGHUP);
@@ -43,7 +47,8 @@ fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_no_ala
     fs::remove_file(store.path("hold")).expect("the commands run");
     running.await_count("has failed", 3);
     running.await_log(": exit 3; it had started for 2025-03-01T03:01:00+00:00, and has run on");
-    assert!(fs::read_to_string(store.path("report")).expect("a report").contains("\"ran_on\": true"));
+    let report = fs::read_to_string(store.path("report")).expect("a report");
+    assert_eq!(assert_schema("report", &report)["ran_on"], true);
 
     hosts.set("03:03");
     wait_for("the fourth command", || running.read("out").matches("ready").count() == 4);
@@ -85,6 +90,19 @@ fn a_command_that_has_run_on_is_still_stopped() {
         wait_for("the end of the command", || !is_alive(await_number(&store.path("pid"))));
         hosts.run(&["overdue", "k", "--grace", "0"]).is(0, "", "");
     }
+}
+
+#[test]
+#[cfg(feature = "redis")]
+fn a_command_runs_on_only_if_the_store_has_recorded_that() {
+    on_server(|store, server| {
+        let (hosts, running) = start(store, "--ttl 6s", "echo $$ >pid; echo ready; exec sleep 100");
+        server.signal(nix::sys::signal::Signal::SIGSTOP);
+        hosts.set("03:00:31");
+        running.await_log("'k' has failed");
+        assert!(!is_alive(await_number(&store.path("pid"))));
+        assert_eq!((running.count("runs on without"), running.count("stopping the command")), (0, 1));
+    });
 }
 
 /// This waits for up to half a minute, because the store has the real clock.
