@@ -76,6 +76,7 @@ impl Crontab {
     fn of_lines<'a>(lines: impl Iterator<Item = (usize, &'a [u8])>) -> Self {
         let mut crontab = Self::default();
         let mut comment = None;
+        let mut follows_prose = false;
         for (number, raw) in lines {
             let line = Line::parse(raw);
             let above = comment.take();
@@ -83,12 +84,13 @@ impl Crontab {
             if let Some((name_line, _)) = above.filter(|_| !matches!(line, Line::Job(_) | Line::FormerJob)) {
                 crontab.warnings.push(Remark::new(name_line, STRAY_NAME));
             }
+            let is_comment = matches!(line, Line::Comment | Line::FormerJob);
+            // An example in a header has no name, and follows its explanation.
+            crontab.has_former_job |=
+                is_comment && (above.is_some() || !follows_prose && line::is_valid_former_job(raw));
+            follows_prose = is_comment && !line::is_commented_name(raw);
             match line {
-                Line::Blank => {}
-                Line::Comment | Line::FormerJob => {
-                    crontab.has_former_job =
-                        crontab.has_former_job || above.is_some() || line::is_valid_former_job(raw);
-                }
+                Line::Blank | Line::Comment | Line::FormerJob => {}
                 Line::Name(text) => comment = Some((number, text)),
                 Line::Variable(name, _) if name == "LOGNAME" => {
                     crontab.warnings.push(Remark::new(number, "a crontab cannot set LOGNAME; set it in the command"));

@@ -22,7 +22,7 @@ pub(crate) fn resolve(schedule: &str, key: &str) -> String {
 /// Returns `None` unless the `part` of a list is a valid range with `~`.
 fn choose(part: &str, max: u32, hash: u32) -> Option<String> {
     let (range, step) = match part.split_once('/') {
-        Some((range, step)) => (range, Some(step.parse::<u32>().ok().filter(|step| *step > 0)?)),
+        Some((range, step)) => (range, Some(step.parse::<u32>().ok().filter(|step| (1..=max + 1).contains(step))?)),
         None => (part, None),
     };
     let (low, high) = range.split_once('~')?;

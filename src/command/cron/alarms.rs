@@ -173,7 +173,7 @@ impl Alarms {
     /// Raises the alarm about a file that the loop has refused, unless it has refused the last version, too.
     pub(super) fn note_broken_file(&mut self, jobs: &Jobs, refusal: &Refusal) {
         if !mem::replace(&mut self.is_file_broken, true) {
-            for keys in by_notifier(jobs.all.iter(), false).into_values() {
+            for keys in by_notifier(jobs.for_alarms().all.iter(), false).into_values() {
                 let text = self.sender.of_file(refusal, &keys);
                 self.outbox.post(Notification::alarm(Subject::File, keys, text));
             }
@@ -207,7 +207,9 @@ impl Alarms {
             _ => !self.is_file_broken,
         };
         for alarm in self.troubles.extract_if(.., is_over) {
-            for keys in by_notifier(jobs.all.iter().filter(|job| alarm.keys.contains(&job.key)), true).into_values() {
+            for keys in by_notifier(jobs.for_alarms().all.iter().filter(|job| alarm.keys.contains(&job.key)), true)
+                .into_values()
+            {
                 let is_file = matches!(alarm.subject, Subject::File);
                 let text = if is_file { self.sender.of_mended_file() } else { self.sender.of_ended_outage() };
                 self.outbox.post(Notification { subject: alarm.subject.clone(), is_recovery: true, keys, text });
@@ -218,7 +220,7 @@ impl Alarms {
     /// Starts a process for each notification whose delay is over.
     pub(super) fn send(&mut self, jobs: &Jobs, has_prefix: bool, may_log_in: bool) {
         let may_log_in = may_log_in && !self.has_store_failed;
-        self.outbox.send(jobs, SendOptions { sender: &self.sender, has_prefix, may_log_in });
+        self.outbox.send(jobs.for_alarms(), SendOptions { sender: &self.sender, has_prefix, may_log_in });
     }
 
     /// Returns whether a notification is on its way.
@@ -256,7 +258,7 @@ impl Alarms {
             }
             if !notification.is_recovery && matches!(notification.subject, Subject::Store(_) | Subject::File) {
                 // A reminder may begin with another job.
-                let command = |alarm: &Notification| alarm.receiver(jobs).map(|(_, command)| command);
+                let command = |alarm: &Notification| alarm.receiver(jobs.for_alarms()).map(|(_, command)| command);
                 self.troubles
                     .retain(|old| old.reason() != notification.reason() || command(old) != command(notification));
                 self.troubles.push(notification.clone());

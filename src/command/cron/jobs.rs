@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::mem;
 
 use super::hosts_line::HostsLine;
 use super::job_options::{JobOptions, Purpose};
@@ -20,6 +21,8 @@ pub(super) struct Jobs {
     pub(super) all: Vec<Job>,
     pub(super) variables: Vec<Variable>,
     pub(super) hosts: Option<HostsLine>,
+    /// The last version of the file that had jobs, if this one has none.
+    pub(super) former: Option<Box<Self>>,
 }
 
 /// A job of a crontab.
@@ -59,6 +62,19 @@ pub(super) fn by_notifier<'a>(jobs: impl Iterator<Item = &'a Job>, is_recovery: 
 }
 
 impl Jobs {
+    /// Takes the jobs of a `new` version of the file.
+    pub(super) fn replace(&mut self, new: Self) {
+        let mut old = mem::replace(self, new);
+        if self.all.is_empty() {
+            self.former = old.former.take().or_else(|| Some(Box::new(old)));
+        }
+    }
+
+    /// Returns the jobs whose commands send alarms. While all are commented out, the former ones tell of a broken file.
+    pub(super) fn for_alarms(&self) -> &Self {
+        self.former.as_deref().unwrap_or(self)
+    }
+
     /// Returns the names of the selected jobs, in groups whose alarms reach the same people.
     ///
     /// Such jobs have the same command, the same `MAILTO`, and the same values of the variables that the command names.

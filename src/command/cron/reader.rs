@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
         errors.extend(crontab.errors.iter().cloned());
         let mut warnings = crontab.warnings.clone();
         if entries.is_empty() && crontab.has_former_job {
-            warnings.push(Remark::new(0, "all jobs are commented out, so nothing runs, and no alarm comes"));
+            warnings.push(Remark::new(0, "all jobs are commented out, so nothing runs"));
         } else if entries.is_empty() && crontab.errors.is_empty() {
             let message = "the file has no jobs; add a line such as '0 3 * * * COMMAND' below '# dlock: NAME'";
             errors.push(Remark::new(0, message));
@@ -188,7 +188,7 @@ impl<'a> Reader<'a> {
         errors.sort();
         errors.dedup();
         warnings.sort();
-        let jobs = Jobs { settings: self.settings, overrides, all, variables: variables.clone(), hosts };
+        let jobs = Jobs { settings: self.settings, overrides, all, variables: variables.clone(), hosts, former: None };
         Reading { jobs, has_store: false, errors, warnings, has_other_store: false }
     }
 

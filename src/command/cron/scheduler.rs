@@ -408,7 +408,7 @@ impl Scheduler<'_> {
             None => return,
         };
         self.states = state::carry_over(mem::take(&mut self.states), &self.jobs, &jobs, host_time());
-        self.jobs = jobs;
+        self.jobs.replace(jobs);
         self.alarms.reload(&self.states, is_expected);
         if is_expected {
             self.try_login_again();

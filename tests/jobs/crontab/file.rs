@@ -57,7 +57,8 @@ fn each_error_has_its_line_and_its_remedy() {
 fn a_file_that_cannot_be_a_crontab_is_refused() {
     let store = Store::new();
     finish(&mut cron(&store, &[])).says(78, &["cannot read the crontab 'crontab': no such file"]);
-    check(&store, "A=b\n# 2 jobs follow\n", &[]).says(78, &["crontab: the file has no jobs"]);
+    check(&store, "A=b\n# 2 jobs follow. For example:\n# 0 5 * * 1 tar -c /home\n", &[])
+        .says(78, &["crontab: the file has no jobs"]);
     check(&store, &format!("{JOB}{}", "#\n".repeat(1 << 19)), &[]).says(78, &["longer than 1 MiB"]);
     check(&store, &format!("A={}\n{JOB}", "a".repeat(20_000)), &[]).says(78, &["crontab:1: the variables take more"]);
     write(&store, JOB);

@@ -4,6 +4,8 @@ use std::fs;
 
 use nix::sys::signal::Signal::SIGHUP;
 
+use super::alarm::{ALARM, assert_has, await_alarm};
+use super::alarm_state::RECOVERY;
 use super::{HOLD, Hosts, Loop, NOTE, cron, due_job, starts, write};
 use crate::support::Store;
 
@@ -130,4 +132,23 @@ fn the_last_job_stops_when_it_is_commented_out_even_with_the_line_of_the_store()
     hosts.set("03:01");
     running.await_log("'later' has succeeded");
     assert_eq!(starts(&store), ["later 03:01 1"]);
+}
+
+#[test]
+fn a_typo_gives_an_alarm_and_a_recovery_while_all_jobs_are_commented_out() {
+    let store = Store::new();
+    let text = |options, sign| format!("{ALARM}{RECOVERY}# dlock: k {options}\n{sign}0 3 1 1 * true\n");
+    write(&store, &text("", ""));
+    let running = Loop::start(&store, &[]);
+    running.await_log("loaded 1 job");
+    let edit = |text: String| {
+        write(&store, &text);
+        running.signal(SIGHUP);
+    };
+    edit(text("", "#"));
+    running.await_log("loaded 0 jobs");
+    edit(text("--max-run 5", ""));
+    assert_has(&await_alarm(&store, 1), &["file dlock@", "needs a unit"]);
+    edit(text("", "#"));
+    running.await_count("is sent", 2);
 }
