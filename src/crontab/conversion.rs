@@ -53,11 +53,8 @@ pub(crate) fn convert(text: &[u8], original: &Crontab, users: &Users, only_user:
     }
     let mut converted = if text.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.to_vec() } else { Vec::new() };
     converted.extend(lines.iter().flat_map(|(_, raw)| raw));
-    Conversion {
-        text: converted,
-        crontab: Crontab::of_lines(lines.iter().map(|(number, raw)| (*number, &**raw))),
-        named,
-    }
+    let crontab = Crontab::of_lines(lines.iter().map(|(number, raw)| (*number, &**raw)));
+    Conversion { text: converted, crontab: Crontab { is_commented_out: original.is_commented_out, ..crontab }, named }
 }
 
 /// Returns a name and its options for each line without one. All users get distinct names, because they may share a store.

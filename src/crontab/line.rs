@@ -77,16 +77,6 @@ impl<'a> Line<'a> {
     }
 }
 
-/// Returns whether a line is a valid job that is commented out. Prose may begin with a number, too.
-pub(super) fn is_valid_former_job(raw: &[u8]) -> bool {
-    matches!(Line::parse(uncommented(raw)), Line::Job(job) if job.schedule.is_some())
-}
-
-/// Returns whether a comment is a name that is commented out, as in `# # dlock: NAME`.
-pub(super) fn is_commented_name(raw: &[u8]) -> bool {
-    uncommented(raw).get(..NAME_MARK.len()).is_some_and(|mark| mark.eq_ignore_ascii_case(NAME_MARK))
-}
-
 /// Returns the line of a job without the first word of its command.
 pub(super) fn without_user(raw: &[u8]) -> Vec<u8> {
     let line = without_end(raw);
@@ -99,7 +89,7 @@ fn without_end(raw: &[u8]) -> &[u8] {
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
-fn uncommented(text: &[u8]) -> &[u8] {
+pub(super) fn uncommented(text: &[u8]) -> &[u8] {
     &text[text.iter().take_while(|byte| b"# \t".contains(byte)).count()..]
 }
 

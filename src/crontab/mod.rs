@@ -5,6 +5,7 @@
 pub(crate) mod calls;
 pub(crate) mod conversion;
 pub(crate) mod false_alarms;
+pub(crate) mod former;
 mod line;
 mod name_words;
 mod names;
@@ -22,8 +23,8 @@ use self::line::{JobLine, Line};
 pub(crate) struct Crontab {
     pub(crate) entries: Vec<Entry>,
     pub(crate) variables: Vec<Variable>,
-    /// Whether a job is commented out.
-    pub(crate) has_former_job: bool,
+    /// Whether it has jobs, but all of them are commented out.
+    pub(crate) is_commented_out: bool,
     /// The lines that dlock cannot run.
     pub(crate) errors: Vec<Remark>,
     /// The lines that are probably not meant as they are read.
@@ -69,14 +70,14 @@ const STRAY_NAME: &str = "this name belongs to no job; move it directly above th
 impl Crontab {
     /// Parses the text of a file. A line with an error does not hide the others.
     pub(crate) fn parse(text: &[u8]) -> Self {
-        Self::of_lines((1..).zip(line::split(text)))
+        let crontab = Self::of_lines((1..).zip(line::split(text)));
+        Self { is_commented_out: crontab.entries.is_empty() && former::has_any(text), ..crontab }
     }
 
     /// Parses lines with their numbers.
     fn of_lines<'a>(lines: impl Iterator<Item = (usize, &'a [u8])>) -> Self {
         let mut crontab = Self::default();
         let mut comment = None;
-        let mut follows_prose = false;
         for (number, raw) in lines {
             let line = Line::parse(raw);
             let above = comment.take();
@@ -84,11 +85,6 @@ impl Crontab {
             if let Some((name_line, _)) = above.filter(|_| !matches!(line, Line::Job(_) | Line::FormerJob)) {
                 crontab.warnings.push(Remark::new(name_line, STRAY_NAME));
             }
-            let is_comment = matches!(line, Line::Comment | Line::FormerJob);
-            // An example in a header has no name, and follows its explanation.
-            crontab.has_former_job |=
-                is_comment && (above.is_some() || !follows_prose && line::is_valid_former_job(raw));
-            follows_prose = is_comment && !line::is_commented_name(raw);
             match line {
                 Line::Blank | Line::Comment | Line::FormerJob => {}
                 Line::Name(text) => comment = Some((number, text)),

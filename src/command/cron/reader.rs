@@ -164,7 +164,7 @@ impl<'a> Reader<'a> {
         let Crontab { entries, variables, .. } = crontab;
         errors.extend(crontab.errors.iter().cloned());
         let mut warnings = crontab.warnings.clone();
-        if entries.is_empty() && crontab.has_former_job {
+        if crontab.is_commented_out {
             warnings.push(Remark::new(0, "all jobs are commented out, so nothing runs"));
         } else if entries.is_empty() && crontab.errors.is_empty() {
             let message = "the file has no jobs; add a line such as '0 3 * * * COMMAND' below '# dlock: NAME'";

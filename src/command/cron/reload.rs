@@ -9,7 +9,7 @@ use super::reader;
 use super::release_link::ReleaseLink;
 use crate::cli::args;
 use crate::clock::BootInstant;
-use crate::crontab::{Crontab, Remark};
+use crate::crontab::{Crontab, Remark, former};
 use crate::output::Level;
 
 /// How often the loop reads the file.
@@ -25,6 +25,8 @@ type Text = Result<Vec<u8>, String>;
 pub(super) struct Watch {
     /// The last text that has counted.
     known: Text,
+    /// The text of the loaded jobs, or of the last ones if there are none.
+    with_jobs: Vec<u8>,
     /// A text that has been read only once.
     candidate: Option<Text>,
     /// The warnings about the loaded text. They are not printed again.
@@ -55,7 +57,8 @@ impl Watch {
     pub(super) fn new(file: &CrontabFile, text: Vec<u8>, warnings: Vec<Remark>) -> Self {
         let now = BootInstant::now();
         Self {
-            known: Ok(text),
+            known: Ok(text.clone()),
+            with_jobs: text,
             candidate: None,
             warnings,
             next_read: now.after(INTERVAL),
@@ -122,7 +125,13 @@ impl Watch {
     /// Returns the jobs in the known text, and prints its new warnings.
     fn load(&mut self, file: &CrontabFile, global: &args::Global, loaded: &Jobs) -> Result<Jobs, Refusal> {
         let text = self.known.as_ref().map_err(|why| Refusal { why: why.clone(), has_other_store: false })?;
-        let reading = reader::read(&Crontab::parse(text), global, Some(loaded));
+        let mut crontab = Crontab::parse(text);
+        if crontab.entries.is_empty() {
+            // Other jobs in comments stop nothing: the file may be cut off after them.
+            crontab.is_commented_out &= loaded.all.is_empty();
+            crontab.is_commented_out |= former::has_one_of(text, &self.with_jobs);
+        }
+        let reading = reader::read(&crontab, global, Some(loaded));
         if let [first, rest @ ..] = &reading.errors[..] {
             let more =
                 if rest.is_empty() { String::new() } else { format!(" ('--dry-run' lists {} more)", rest.len()) };
@@ -133,6 +142,9 @@ impl Watch {
         let new: Vec<Remark> = reading.warnings.iter().filter(|it| !known.contains(&it.message)).cloned().collect();
         file.report(&new, Level::Warn);
         self.warnings = reading.warnings;
+        if !crontab.is_commented_out {
+            self.with_jobs.clone_from(text);
+        }
         Ok(reading.jobs)
     }
 }

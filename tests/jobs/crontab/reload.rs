@@ -152,3 +152,18 @@ fn a_typo_gives_an_alarm_and_a_recovery_while_all_jobs_are_commented_out() {
     edit(text("", "#"));
     running.await_count("is sent", 2);
 }
+
+#[test]
+fn a_file_that_is_cut_off_after_an_old_job_stops_no_job() {
+    let store = Store::new();
+    let header = "# dlock: old\n#@daily true\n";
+    write(&store, &format!("{header}# dlock: k\n0 3 1 1 * true\n"));
+    let running = Loop::start(&store, &[]);
+    running.await_log("loaded 1 job");
+    write(&store, header);
+    running.signal(SIGHUP);
+    running.await_log("the file has no jobs");
+    write(&store, "# until Monday: 0 3 1 1 * true\n");
+    running.signal(SIGHUP);
+    running.await_log("loaded 0 jobs");
+}
