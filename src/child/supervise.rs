@@ -16,6 +16,9 @@ use crate::joint_deadline::{JointDeadline, LeaseNumber};
 /// It only has to kill processes then. A guardian that takes longer is frozen, and dlock takes over.
 const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The reason for an expiry after [`State::forget_leases`].
+const NOT_CONFIRMED: &str = "the store did not confirm in time that the command may run on";
+
 /// The limits of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
@@ -244,7 +247,8 @@ impl State {
             }
             ChildEvent::Expired => {
                 let lease = self.deadlines.earliest().map(|(_, lease)| lease);
-                let mut actions = self.stop_for(now, StopReason::Lost(lease, NOT_IN_TIME.into()));
+                let why = if self.deadlines.is_empty() { NOT_CONFIRMED } else { NOT_IN_TIME };
+                let mut actions = self.stop_for(now, StopReason::Lost(lease, why.into()));
                 // The guardian has already begun to kill the process tree.
                 actions.retain(|action| !matches!(action, Action::Stop(_)));
                 actions

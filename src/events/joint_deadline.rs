@@ -36,6 +36,10 @@ impl JointDeadline {
         self.0.contains_key(&lease)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Changes the deadline of a lease that was renewed. Has no effect on a lease that was not added.
     pub fn extend(&mut self, lease: LeaseNumber, deadline: Deadline) {
         if let Some(last) = self.0.get_mut(&lease) {

@@ -102,6 +102,7 @@ fn a_command_runs_on_only_if_the_store_has_recorded_that() {
         running.await_log("'k' has failed");
         assert!(!is_alive(await_number(&store.path("pid"))));
         assert_eq!((running.count("runs on without"), running.count("stopping the command")), (0, 1));
+        assert_eq!(running.count("suspended"), 0);
     });
 }
 
