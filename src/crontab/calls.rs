@@ -113,6 +113,12 @@ impl Call {
         Some(&own[own.iter().position(|word| file_name(word) == "flock")? + 1..])
     }
 
+    /// Returns whether a wrapper keeps it from overlapping itself.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.flock_arguments().is_some()
+            || self.words[..self.start].iter().any(|word| ["run-one", "setlock"].contains(&file_name(word)))
+    }
+
     /// Returns whether it starts the tasks of the present minute, as `php artisan schedule:run` does.
     pub(crate) fn is_dispatcher(&self) -> bool {
         self.words.iter().any(|word| word == "schedule:run")

@@ -139,6 +139,8 @@ pub(super) fn of_arguments(program: &str, arguments: &[String]) -> Vec<Argument>
         } else if is_path(argument) && (!is_value || argument.starts_with(['/', '~', '$', '.'])) {
             let mut parts = of_path(argument).into_iter();
             words.extend(parts.next().map(Argument::Object).into_iter().chain(parts.map(Argument::Detail)));
+        } else if previous == "root" && matches!(words.last(), Some(Argument::Verb(verb)) if verb == previous) {
+            // A script that takes a login as an operand takes its password next.
         } else if !is_value {
             words.extend(harmless(without_ending(argument)).map(Argument::Verb));
         } else if is_telling(previous) {

@@ -167,6 +167,7 @@ mod tests {
             ("wget https://blog.example.co.uk/cron.php", "wget-example"),
             ("$RUN mail:send", "shop-artisan-mail:send"),
             ("$SHOP_HOME/bin/push.sh", "shop-push"),
+            ("mysqldump -u root shop", "mysqldump-shop"),
             ("python3 -c 'print(1)'", "python"),
             ("$(", "job"),
         ] {
@@ -194,6 +195,7 @@ mod tests {
             "push -psesame",
             "push --word sesame --pin=sesame",
             "push token sesame",
+            "push root sesame shop",
             "push --key-name sesame",
             "WORD=sesame push $WORD",
             "echo sesame | push",
@@ -203,7 +205,7 @@ mod tests {
             "push https://me:sesame@example.org/ redis://:sesame/@host",
             "push 'https://example.org/?word=sesame' https://example.org/hook/sesame https://hc-ping.com/sesame",
         ] {
-            assert!(!names(&[command, "push"]).to_lowercase().contains("sesame"), "{command}");
+            assert!(!names(&[command, "push", "push root other blog"]).to_lowercase().contains("sesame"), "{command}");
         }
     }
 }

@@ -16,11 +16,12 @@ enum Kind {
 }
 
 /// The wrappers by their names, with the options that take the next word as their value.
-const WRAPPERS: [(Kind, &str, &str); 16] = [
+const WRAPPERS: [(Kind, &str, &str); 17] = [
     (Kind::Plain, "chronic,cronic,exec,nohup,npx,run-one,run-this-one,setsid,stdbuf,time,xvfb-run", ""),
     (Kind::Plain, "bundle exec,pipenv run,poetry run,rbenv exec,uv run", ""),
     (Kind::Plain, "env,ionice,nice,systemd-cat", "-C -c -n -p -t -u"),
     (Kind::Plain, "doas,runuser,sudo", "-g -u --user"),
+    (Kind::Plain, "runitor", "-api-url -ping-key -slug -uuid"),
     (Kind::AfterOperand, "chrt,cronitor exec,envdir,gosu,setlock,setuidgid,su-exec,taskset", ""),
     (Kind::AfterOperand, "timeout", "-k -s"),
     (Kind::AfterOperand, "flock", "-E -w --conflict-exit-code --timeout --wait"),
@@ -35,7 +36,7 @@ const WRAPPERS: [(Kind, &str, &str); 16] = [
     (Kind::Container, "kubectl exec", "-c -n"),
     (Kind::Shell, "ash,bash,dash,ksh,sh,zsh", "-o"),
     (Kind::Interpreter, "php,php-cgi,php-cli", "-c -d"),
-    (Kind::Interpreter, "node,nodejs,perl,python,ruby,Rscript", "-I -W -X"),
+    (Kind::Interpreter, "node,nodejs,perl,pypy,python,ruby,Rscript", "-I -W -X"),
     (Kind::Interpreter, "java", "-classpath -cp"),
 ];
 

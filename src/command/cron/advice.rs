@@ -25,7 +25,7 @@ const FLOCK: &str = "if 'flock -n' finds its file locked, the job fails and give
                      '-E 0', or replace it with the same '--also KEY' for all jobs that lock that file";
 
 const LOCKED_DISPATCHER: &str =
-    "flock keeps 'schedule:run' from overlapping, so a slow task drops later minutes; remove flock";
+    "'schedule:run' cannot overlap under a lock, so a slow task drops later minutes; remove flock, run-one or setlock";
 
 const FILTER: &str =
     "'grep -v' fails if it prints nothing, and the job then gives an alarm; remove the filter, or add '|| true'";
@@ -73,14 +73,14 @@ pub(super) fn find(crontab: &Crontab, jobs: &Jobs, errors: &[Remark]) -> Vec<Rem
 
 fn of_command(command: &str, variables: &BTreeMap<&str, &OsStr>) -> Vec<String> {
     let calls = calls::parse_with(command, variables);
-    let is_locked_dispatcher =
-        calls.iter().any(Call::is_dispatcher) && calls.iter().any(|it| it.flock_arguments().is_some());
+    let is_locked_dispatcher = calls.iter().any(Call::is_dispatcher) && calls.iter().any(Call::is_locked);
+    let is_one_word = calls.first().is_some_and(|call| matches!(&call.words[..], [word] if is_whole_command(word)));
     let findings = [
         (false_alarms::has_guard(&calls), GUARD),
         (false_alarms::has_impatient_flock(&calls) && !is_locked_dispatcher, FLOCK),
         (is_locked_dispatcher, LOCKED_DISPATCHER),
         (false_alarms::has_last_filter(&calls), FILTER),
-        (command.trim_start().starts_with(['"', '\'']) && is_one_word(&calls), QUOTED),
+        (command.trim_start().starts_with(['"', '\'']) && is_one_word, QUOTED),
     ];
     let mut messages: Vec<String> =
         findings.into_iter().filter(|(is_found, _)| *is_found).map(|(_, it)| it.into()).collect();
@@ -92,9 +92,8 @@ fn of_command(command: &str, variables: &BTreeMap<&str, &OsStr>) -> Vec<String> 
     messages
 }
 
-/// Returns whether the first call is a single word with blanks, which is no path such as `/srv/my app/run`.
-fn is_one_word(calls: &[Call]) -> bool {
-    let Some([word]) = calls.first().map(|call| &call.words[..]) else { return false };
+/// Returns whether a word is a command with arguments, and no path such as `/srv/my app/run`.
+pub(super) fn is_whole_command(word: &str) -> bool {
     let Some((start, end)) = word.split_once(' ') else { return false };
     let is_path =
         start.contains('/') && end.contains('/') && end.starts_with(char::is_alphanumeric) && !end.contains(" /");
@@ -172,11 +171,9 @@ fn of_repeated_commands(jobs: &Jobs) -> Vec<Remark> {
         if calls.iter().all(Call::is_set_up) {
             continue;
         }
-        // Another log makes no other command.
-        let is_data =
-            |file: &String| !file.contains("log") && !file.starts_with("/dev/") && file.parse::<u8>().is_err();
-        let words =
-            calls.into_iter().flat_map(|call| call.words.into_iter().chain(call.files.into_iter().filter(is_data)));
+        let words = calls
+            .into_iter()
+            .flat_map(|call| call.words.into_iter().chain(call.files.into_iter().filter(|file| !is_log(file))));
         let mut variables = jobs.variables_of(job);
         variables.retain(|name, _| !name.starts_with("DLOCK_") && !["MAILTO", CRON_TZ].contains(name));
         groups.entry((words.collect::<Vec<_>>(), variables)).or_default().push(job);
@@ -192,6 +189,12 @@ fn of_repeated_commands(jobs: &Jobs) -> Vec<Remark> {
         Remark { line: group[0].number, message, further_lines: group[1..].iter().map(|job| job.number).collect() }
     };
     groups.map(remark).collect()
+}
+
+/// Returns whether the target of a redirection only takes messages. Another log makes no other command.
+fn is_log(file: &str) -> bool {
+    let mut words = file.split(|c: char| !c.is_ascii_alphabetic());
+    words.any(|word| is_in("err log logs out", word)) || file.starts_with("/dev/") || file.parse::<u8>().is_ok()
 }
 
 /// The shells that may be asked, and their answers.

@@ -148,7 +148,7 @@ fn check_text(variables: &BTreeMap<&str, &OsStr>, text: OsString) -> Result<(), 
         && let Some([name]) = shlex::split(text).as_deref()
     {
         let explain = |fault: ExitError| match fault.code {
-            Code::NotFound if name.contains(' ') => {
+            Code::NotFound if advice::is_whole_command(name) => {
                 ExitError::new(fault.code, format!("cannot find the command '{name}': {}", advice::QUOTED))
             }
             _ => fault,

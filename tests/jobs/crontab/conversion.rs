@@ -38,6 +38,7 @@ fn each_line_that_behaves_otherwise_gets_one_warning_with_its_remedy() {
         ("@daily flock -n lock ls", 1, "'-E 0'"),
         ("LOCK=flock --wait 0 lock\n@daily $LOCK ls", 2, "the same '--also KEY'"),
         ("# dlock: k --overlap\n* * * * * flock -n lock ls schedule:run", 2, "remove flock"),
+        ("@daily ls >/tmp/a.out\n@hourly ls >/tmp/b.out", 1, "add the same '--also KEY'"),
         ("@daily ls 2>&1 | grep -v noise", 1, "'|| true'"),
         ("RANDOM_DELAY=30\n@daily ls", 1, "write '~'"),
         ("HOME=/tmp\n@daily ls", 1, "does not start the jobs in HOME"),
@@ -57,6 +58,9 @@ fn each_line_that_behaves_otherwise_gets_one_warning_with_its_remedy() {
         }
         assert!(finish(&mut cron(&store, &["--dry-run"])).status.success(), "{text}");
     }
+    assert_has(&messages(&store, "* * * * * run-one php artisan schedule:run")[0], &["remove flock, run-one"]);
+    let [_, missing] = messages(&store, "@daily '/opt/my app/run'");
+    assert!(missing.contains("/opt/my app/run") && !missing.contains("quotes"), "{missing}");
     // The loop accepts such a file in silence.
     write(&store, "RANDOM_DELAY=30\n# dlock: k\n@daily [ -d /mnt ] && ls 'open\n");
     let running = Loop::start(&store, &[]);
@@ -72,11 +76,18 @@ fn lines_that_behave_as_under_cron_get_no_warning() {
         "HOME=/tmp\nCRON_TZ=UTC\n@daily cd /tmp && ls",
         "APP=/bin\n@daily $APP/ls\n@daily ${UNSET:-/bin}/ls\n@daily . ./profile && $UNSET/job\n@daily '/bin/ls'",
         "SHELL=/bin/bash\n@daily cat <(ls)",
-        "@daily \"$HOME/my app/run\"\n@daily ls >daily\n@weekly ls >weekly",
+        "@daily \"$HOME/my app/run\"\n@daily ls >blog.sql\n@weekly ls >catalog.sql",
         "DB=a\n@daily ls\nDB=b\n@daily ls",
         "DLOCK_OPTIONS=--also db\n@daily ls\n@hourly ls",
     ] {
         assert_eq!(messages(&store, text), ["", ""], "{text}");
+    }
+}
+
+#[test]
+fn a_file_whose_jobs_are_commented_out_only_gets_a_warning() {
+    for said in messages(&Store::new(), "#@daily ls\n") {
+        assert!(said.contains("all jobs are commented out") && said.lines().count() == 1, "{said}");
     }
 }
 
@@ -137,6 +148,7 @@ fn a_likely_user_is_known_from_a_missing_program() {
         "no-such-tool /etc/tool.conf",
         "no-such-tool /srv/bin/tidy.dll",
         "npm test",
+        "pypy3 /srv/shop/tidy.py",
         "wrap php cron.php",
         "shop import",
         "find . -delete",
