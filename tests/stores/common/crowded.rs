@@ -332,26 +332,28 @@ fn nats_at_the_limit_of_an_account() {
     waits_for_room(&store, crowd, "connections exceeded");
 }
 
-/// Checks that twelve jobs of a crontab leave their connections at first, if a `crowd` leaves about 30 free.
+/// Checks that 24 jobs of a crontab leave their connections at first, if a `crowd` leaves about 55 free.
+///
+/// They keep a third of these, and a few more if several holders decide at once. Later each has two.
 fn jobs_make_way<T>(store: &Store, crowd: impl FnOnce() -> T, count_connections: impl Fn() -> usize) {
-    let jobs: Vec<String> = (0..12).map(|job| due_job(store, &format!("k{job} --ttl 10m"), HOLD)).collect();
+    let jobs: Vec<String> = (0..24).map(|job| due_job(store, &format!("k{job} --ttl 10m"), HOLD)).collect();
     crontab::write(store, &jobs.concat());
     let _crowd = crowd();
     let before = count_connections();
     let running = Loop::of(store, "loop", store.dlock(&["cron", "crontab"]).current_dir(store.dir.path()));
-    (0..12).for_each(|job| running.await_log(&format!("'k{job}' has started")));
-    wait_for("holders to disconnect", || count_connections() < before + 12);
-    wait_for("all holders to come back", || count_connections() >= before + 22);
+    (0..24).for_each(|job| running.await_log(&format!("'k{job}' has started")));
+    wait_for("holders to disconnect", || count_connections() < before + 24);
+    wait_for("all holders to come back", || count_connections() >= before + 46);
     std::fs::remove_file(store.path("hold")).expect("the jobs run");
-    assert_eq!(running.stop().matches("has succeeded").count(), 12);
+    assert_eq!(running.stop().matches("has succeeded").count(), 24);
 }
 
 #[test(ci(postgres), calm)]
 fn the_jobs_of_a_crontab_make_way_on_a_nearly_full_postgres() {
     if has_postgres() {
-        let store = Store::on_own_postgres(postgres::Server::start(&["max_connections=120"]));
+        let store = Store::on_own_postgres(postgres::Server::start(&["max_connections=240"]));
         let server = store.postgres();
-        let crowd = || (0..87).map(|_| session(&server.url()).expect("there is room")).collect::<Vec<_>>();
+        let crowd = || (0..182).map(|_| session(&server.url()).expect("there is room")).collect::<Vec<_>>();
         let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'dlock'";
         jobs_make_way(&store, crowd, || server.ask(count).parse().expect("a number"));
     }
@@ -360,11 +362,11 @@ fn the_jobs_of_a_crontab_make_way_on_a_nearly_full_postgres() {
 #[test(ci(mysql), calm)]
 fn the_jobs_of_a_crontab_make_way_on_a_nearly_full_mysql() {
     if mysql::has_mysql() {
-        let settings = ["max_connections=120", "connect_timeout=600", "max_connect_errors=1000"];
+        let settings = ["max_connections=240", "connect_timeout=600", "max_connect_errors=1000"];
         let store = Store::on_own_mysql(mysql::Server::start(&settings));
         let server = store.mysql();
         let crowd =
-            || (0..90).map(|_| TcpStream::connect((&*server.host, PORT)).expect("there is room")).collect::<Vec<_>>();
+            || (0..185).map(|_| TcpStream::connect((&*server.host, PORT)).expect("there is room")).collect::<Vec<_>>();
         let count = "SELECT count(*) FROM information_schema.PROCESSLIST WHERE user <> 'unauthenticated user'";
         jobs_make_way(&store, crowd, || server.try_ask(count).expect("it answers").parse().expect("a number"));
     }
