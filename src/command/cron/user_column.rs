@@ -64,7 +64,8 @@ fn remedy(user: &str) -> String {
 pub(super) fn possible_users(crontab: &Crontab, named: Option<&str>) -> Users {
     let user_of = |entry: &Entry| {
         let command = entry.command.to_string_lossy();
-        let (first, _) = command.trim_ascii_end().split_once([' ', '\t'])?;
+        let (first, _) =
+            command.trim_ascii_end().split_once([' ', '\t']).filter(|(first, _)| !is_in(SHELL_WORDS, first))?;
         (Some(first) == named || is_name(first) && split(&command).is_some()).then(|| (entry.line, first.to_owned()))
     };
     crontab.entries.iter().filter_map(user_of).collect()

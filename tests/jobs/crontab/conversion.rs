@@ -182,6 +182,11 @@ fn user_selects_the_lines_of_one_user_and_names_the_others() {
     assert_eq!(web.stdout, "A=b\r\n# note\r\n# dlock: own\r\n@daily ls\r\nC=d\r\n# dlock: ls-web\r\n@hourly ls -l\r\n");
     assert!(check(&store, &web.stdout, &["--dry-run"]).status.success());
 
+    let mixed = "@daily root ls\n@daily cd ./blog && ls\n";
+    check(&store, mixed, &["--add-names", "--user", "root", "-q"])
+        .says(0, &["crontab:2: left out a job without a user"]);
+    check(&store, mixed, &["--add-names", "--user", "cd"]).says(64, &["no job of the user 'cd'"]);
+
     let typo = check(&store, text, &["--add-names", "--user", "wbe"]);
     typo.says(64, &["no job of the user 'wbe'; it has jobs of 'root', 'web'"]);
     assert_eq!(typo.stdout, "");
