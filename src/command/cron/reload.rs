@@ -25,7 +25,7 @@ type Text = Result<Vec<u8>, String>;
 pub(super) struct Watch {
     /// The last text that has counted.
     known: Text,
-    /// The text of the loaded jobs, or of the last ones if there are none.
+    /// The last loaded text that had jobs, or else the first text.
     with_jobs: Vec<u8>,
     /// A text that has been read only once.
     candidate: Option<Text>,
