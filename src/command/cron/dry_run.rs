@@ -168,19 +168,19 @@ fn check_text(variables: &BTreeMap<&str, &OsStr>, text: OsString) -> Result<(), 
 /// Returns a line of shell without a first `cd DIR &&`, and with the whole path of the program after that.
 fn first_command(text: &str, value_of: &dyn Fn(&str) -> Option<OsString>) -> Result<String, ExitError> {
     let words: Vec<&str> = text.split_whitespace().collect();
-    let (folder, program) = match words[..] {
-        ["cd", folder, "&&", program, ..] => (expand(folder, value_of), program),
-        [program, ..] => (Some(PathBuf::new()), program),
-        [] => (None, ""),
+    let (folder, program, after_cd) = match words[..] {
+        ["cd", folder, "&&", program, ..] => (expand(folder, value_of), program, Some(&words[3..])),
+        [program, ..] => (Some(PathBuf::new()), program, None),
+        [] => (None, "", None),
     };
     let Some(folder) = folder else { return Ok(text.into()) };
     if !folder.as_os_str().is_empty() && !folder.is_dir() {
         let message = format!("cannot find the directory '{}' that the command changes to", folder.display());
         return Err(ExitError::new(Code::NotFound, message));
     }
-    Ok(match expand(program, value_of) {
-        Some(path) if path.components().count() > 1 => folder.join(path).to_string_lossy().into_owned(),
-        Some(_) if words[0] == "cd" => words[3..].join(" "),
+    Ok(match (expand(program, value_of), after_cd) {
+        (Some(path), _) if path.components().count() > 1 => folder.join(path).to_string_lossy().into_owned(),
+        (Some(_), Some(command)) => command.join(" "),
         _ => text.into(),
     })
 }

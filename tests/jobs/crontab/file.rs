@@ -163,6 +163,10 @@ fn a_dry_run_looks_for_commands_as_their_shell_would() {
     {
         assert!(dry_run(variable, command).status.success(), "{command}");
     }
+    // Only `cd DIR &&` is looked through.
+    for command in ["cd bin; ./job argument", "cd bin;./job", "cd bin || exit; ./job", "cd -P bin && ./job"] {
+        assert!(dry_run("", command).status.success(), "{command}");
+    }
     for (variable, command, missing) in [
         ("", "job", "'job'"),
         ("PATH=bin", "env", "'env'"),
