@@ -139,6 +139,10 @@ enum Secrets {
 }
 
 fn find_secrets(text: &str) -> Secrets {
+    // Each run looks at all its arguments, and few of them can be a login or an assignment.
+    if !text.contains(['@', '=']) {
+        return Secrets::Each(Vec::new());
+    }
     let lower = text.to_ascii_lowercase();
     let mut places: Vec<Range<usize>> = logins_in_urls(text).take(MAX_SECRETS + 1).collect();
     places.extend(go_login(text));
