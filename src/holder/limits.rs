@@ -14,6 +14,9 @@ const STOPPED_TTL: Duration = Duration::from_secs(30);
 /// The ttl that counts at least for a release. On a busy host, a shorter one would open needless connections.
 const MIN_TTL: Duration = Duration::from_secs(3);
 
+/// The time without an answer after which a dead connection is more likely than a slow store, however long the lease is.
+const LONGEST_SILENCE: Duration = Duration::from_secs(15);
+
 /// The time limits of one request. They count from its first try.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestLimits {
@@ -23,6 +26,8 @@ pub(crate) struct RequestLimits {
     pub(super) slow: Duration,
     /// Whether early hedges get less, because other runs wait for the request. Each gets as long as the request has lasted.
     pub(super) is_urgent: bool,
+    /// The time between two short hedges, or `None` if the request has none.
+    pub(super) short_hedge: Option<Duration>,
     /// The time before the end from which a server that has just taken over has to answer.
     pub(super) failover_window: Duration,
     /// How long a slow store usually takes. An earlier hedge would only compete with the open try.
@@ -46,13 +51,14 @@ pub(crate) struct RequestLimits {
 impl RequestLimits {
     /// Returns limits that give the store `time` after any error.
     ///
-    /// A store that answers within a fifth of `ttl` gets one try at a time. After 15 s, a dead connection is more likely.
+    /// A store that answers within a fifth of `ttl` gets one try at a time, up to [`LONGEST_SILENCE`].
     fn uniform(ttl: Duration, time: Duration) -> Self {
         let slow = ttl / 100 * 23;
         Self {
-            overdue: slow.min(Duration::from_secs(15)),
+            overdue: slow.min(LONGEST_SILENCE),
             slow,
             is_urgent: true,
+            short_hedge: None,
             failover_window: Duration::from_secs(2).min(ttl / 10),
             latency: Duration::ZERO,
             grace: Duration::from_millis(250),
@@ -74,8 +80,12 @@ impl RequestLimits {
 
     /// Returns the limits of a renewal, which ends only when the command has to stop. The store may well take `latency`.
     pub(super) fn of_renewal(ttl: Duration, latency: Duration) -> Self {
+        let latency = latency * 9 / 8;
+        // The hedges of a shorter lease follow each other closely enough.
+        let short_hedge = (ttl > LONGEST_SILENCE * 2).then_some(LONGEST_SILENCE.max(latency));
         // Soon after the end, the guardian would stop the command, and blame dlock.
-        Self { latency: latency * 9 / 8, grace: Duration::ZERO, is_urgent: false, ..Self::uniform(ttl, Duration::MAX) }
+        let grace = Duration::ZERO;
+        Self { latency, short_hedge, grace, is_urgent: false, ..Self::uniform(ttl, Duration::MAX) }
     }
 
     /// Returns the limits of a success whose lease has at least so much time `left`, or does not expire by time.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use super::gave_up_on;
 use super::limits::{RequestLimits, release_time};
-use super::tries::{MIN_TIMEOUT, Step, Tries};
+use super::tries::{MIN_TIMEOUT, Role, Step, Tries};
 use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::Key;
+use crate::os::overtime::{self, Overtime};
 use crate::os::tasks::Tasks;
 use crate::store::{ErrorKind, Store, StoreError};
 
@@ -51,6 +52,7 @@ pub(super) struct Reply<T> {
 struct Ended<T> {
     sent: BootInstant,
     until: BootInstant,
+    role: Role,
     result: Result<T, StoreError>,
 }
 
@@ -74,28 +76,33 @@ impl Request<'_> {
         let mut tries = Tries::new(self.limits, began);
         let tasks = Tasks::new();
         let mut errors = Errors::default();
+        let overtime = Overtime::new(self.limits.slow);
         loop {
             let wake = match tries.step(BootInstant::now(), (self.deadline)(), self.store.connections().retry_after()) {
-                Step::Send { until, is_hedge } => {
-                    if is_hedge {
+                Step::Send { until, role } => {
+                    if role != Role::Alone {
                         self.log(&self.silence());
                         self.store.connections().reconnect_elsewhere();
                     }
-                    let run = |until: BootInstant| {
+                    let overtime = (role == Role::ShortHedge).then(|| overtime.clone());
+                    let run = |until: BootInstant, overtime| {
                         let (store, try_once, sent) =
                             (Arc::clone(self.store), Arc::clone(&try_once), BootInstant::now());
-                        move || Ended { sent, until, result: try_once(&*store, until.left()) }
+                        move || {
+                            let result = overtime::apply(overtime, || try_once(&*store, until.left()));
+                            Ended { sent, until, role, result }
+                        }
                     };
                     // Without a thread, the try ends when it is overdue.
-                    if !has_connections || tasks.start("request", run(until)).is_err() {
-                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)))());
+                    if !has_connections || tasks.start("request", run(until, overtime)).is_err() {
+                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)), None)());
                     }
                     BootInstant::now()
                 }
                 Step::Wait(wake) => wake,
                 Step::GiveUp => return Err(self.error(errors, &tries).unwrap_or_else(|| self.silence())),
             };
-            let Some(Ended { sent, until, result }) = tasks.next(wake) else { continue };
+            let Some(Ended { sent, until, role, result }) = tasks.next(wake) else { continue };
             let error = match result {
                 Ok(answer) => {
                     tries.close();
@@ -117,7 +124,7 @@ impl Request<'_> {
                 self.log(&error);
                 let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind() };
                 let kind = if self.store.connections().retry_after().is_zero() { kind } else { ErrorKind::Crowded };
-                tries.note_error(BootInstant::now(), (self.deadline)(), kind);
+                tries.note_error(BootInstant::now(), (self.deadline)(), role, kind);
             }
             // A timeout says nothing about a store that has given a reason before, or if the try had little time.
             let has_reason = errors.cause.as_ref().is_some_and(|(_, cause)| cause.kind() != ErrorKind::Unreachable);

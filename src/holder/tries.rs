@@ -1,8 +1,9 @@
 //! Decides when the tries of a holder's request are sent, and when it gives up. It sends nothing itself.
 //!
 //! A client cannot tell a slow store from a dead connection. So a try stays open until the time of the request is
-//! over. When it is overdue, a hedge begins beside it on a new connection, and a silent hedge is replaced. So a request has
-//! one hedge at most. The first answer counts.
+//! over. When it is overdue, a hedge begins beside it on a new connection, and a silent hedge is replaced once it has had the
+//! time of a slow store. With a long lease that takes minutes, so a renewal sends short hedges meanwhile, one at a time. The
+//! first answer counts.
 
 use std::time::Duration;
 
@@ -15,13 +16,24 @@ use crate::store::retry::backoff_time;
 /// The least time for which a try is repeated.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// The job of a try.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// No other try is open.
+    Alone,
+    /// It runs beside an open try.
+    Hedge,
+    /// It runs beside a hedge, to find a store that has come back.
+    ShortHedge,
+}
+
 /// What a request does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It sends a try that stays open `until` then. A hedge runs beside an open try.
+    /// It sends a try that stays open `until` then.
     Send {
         until: BootInstant,
-        is_hedge: bool,
+        role: Role,
     },
     /// It waits for the result of a try, at most until this time.
     Wait(BootInstant),
@@ -44,12 +56,16 @@ pub(super) struct Tries {
     open: u32,
     /// When the next try is due; `None` before the first one.
     due: Option<BootInstant>,
+    /// When the first hedge was sent. Short hedges keep their interval from then on.
+    first_hedge: Option<BootInstant>,
+    /// When a short hedge is due, while the request waits for a hedge to be overdue.
+    short_due: Option<BootInstant>,
     failures: Option<Failures>,
 }
 
 impl Tries {
     pub(super) const fn new(limits: RequestLimits, began: BootInstant) -> Self {
-        Self { limits, began, open: 0, due: None, failures: None }
+        Self { limits, began, open: 0, due: None, first_hedge: None, short_due: None, failures: None }
     }
 
     /// Returns whether a try has no result yet.
@@ -68,18 +84,43 @@ impl Tries {
         // If the server asks for more than the lease allows, the request keeps the time for one slow try.
         let has_time = retry_after + self.limits.failover_window / 2 <= left;
         let pause = if has_time { retry_after } else { retry_after.min(left.saturating_sub(self.limits.overdue)) };
-        let due = self.due.unwrap_or(now).max(now.after(pause));
-        if now < due {
-            return Step::Wait(due.min(end));
+        let due = self.due.unwrap_or(now);
+        let next = self.short_due.unwrap_or(due).min(due).max(now.after(pause));
+        if now < next {
+            return Step::Wait(next.min(end));
         }
         let is_hedge = self.has_open();
         // A lost race no longer shows that the store answers once a later try is overdue.
         self.failures.take_if(|failures| is_hedge && failures.kind == ErrorKind::Contended);
         self.open += 1;
         let end = self.end(now).min(deadline);
+        self.short_due = if is_hedge { self.next_short_hedge(now, end.since(now)) } else { None };
+        if now < due {
+            return Step::Send { until: self.short_due.unwrap_or(due).min(end), role: Role::ShortHedge };
+        }
         let overdue = now.after(self.overdue_after(now.since(self.began), end.since(now), is_hedge));
         self.due = Some(overdue);
-        Step::Send { until: if is_hedge { overdue } else { end }, is_hedge }
+        if is_hedge {
+            Step::Send { until: overdue, role: Role::Hedge }
+        } else {
+            Step::Send { until: end, role: Role::Alone }
+        }
+    }
+
+    /// Returns when the next short hedge is due, if so much time is `left`. Returns `None` if the request has none.
+    ///
+    /// In the failover window, each one follows after half of the time that is left.
+    fn next_short_hedge(&mut self, now: BootInstant, left: Duration) -> Option<BootInstant> {
+        let interval = self.limits.short_hedge?;
+        let window = self.limits.failover_window;
+        if (window / 5..window).contains(&left) {
+            return Some(now.after(left / 2));
+        }
+        let mut time = *self.first_hedge.get_or_insert(now);
+        while time <= now {
+            time = time.after(interval);
+        }
+        Some(time)
     }
 
     /// Notes that a try has ended without an error of the store.
@@ -87,8 +128,8 @@ impl Tries {
         self.open -= 1;
     }
 
-    /// Notes that a try has failed with this `kind` of error.
-    pub(super) fn note_error(&mut self, now: BootInstant, deadline: BootInstant, kind: ErrorKind) {
+    /// Notes that a try with this `role` has failed with this `kind` of error.
+    pub(super) fn note_error(&mut self, now: BootInstant, deadline: BootInstant, role: Role, kind: ErrorKind) {
         self.close();
         let same = self.failures.filter(|failures| failures.kind == kind);
         let Failures { since, count, .. } = same.unwrap_or(Failures { kind, since: now, count: 0 });
@@ -106,7 +147,13 @@ impl Tries {
             }
             _ => self.pause_after_refusal(now, deadline, count + 1),
         };
-        self.due = Some(now.after(pause));
+        if role == Role::ShortHedge {
+            // Without a time for the next one, the hedge has failed, too, and its repetition is planned.
+            self.short_due = self.short_due.map(|_| now.after(pause));
+        } else {
+            self.due = Some(now.after(pause));
+            self.short_due = None;
+        }
     }
 
     /// Returns the pause after so many `refusals` in a row. It doubles each time, but leaves a last try shortly before the end.
@@ -148,7 +195,7 @@ impl Tries {
             return left;
         }
         let until_last = left.saturating_sub(self.limits.last_chance()).max(left / 2);
-        // A short hedge must leave the time for a whole one.
+        // An early hedge must leave the time for a whole one.
         let early_hedge = spent.max(overdue);
         if is_hedge && is_urgent && early_hedge < slow && early_hedge + slow <= until_last {
             return early_hedge;

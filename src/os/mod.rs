@@ -5,6 +5,7 @@ pub(crate) mod channel;
 pub mod clock;
 pub(crate) mod forced_exit;
 pub(crate) mod mutex;
+pub(crate) mod overtime;
 pub mod process;
 pub(crate) mod progress;
 pub(crate) mod send_time;

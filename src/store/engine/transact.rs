@@ -12,7 +12,7 @@ use super::snapshot::Snapshot;
 use super::{precedence, rationing};
 use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
-use crate::os::tasks;
+use crate::os::{overtime, tasks};
 use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
 
@@ -302,7 +302,7 @@ fn pause_after_loss<S: Transactions>(server: &S, write: &Write<'_, S::Version>, 
 fn store<S: Transactions, T>(
     server: &S,
     mut connection: S::Connection,
-    mut write: Write<'_, S::Version>,
+    write: Write<'_, S::Version>,
     send: impl FnOnce(&S, &mut S::Connection, &mut Write<'_, S::Version>) -> Result<Swapped<S::Version>, Failure<S>>,
     started: BootInstant,
     result: T,
@@ -319,6 +319,9 @@ fn store<S: Transactions, T>(
     }
     // Only a database shows a write before its replicas have it. Another try may read it while this one waits.
     let was_confirmed = S::HAS_ROW_LOCKS && lock(&client.unconfirmed).insert(call.key.clone());
+    let until = if S::HAS_ROW_LOCKS { call.until } else { overtime::extend(call.until) };
+    let call = &Call { until, ..*call };
+    let mut write = Write { call, ..write };
     let began = BootInstant::now();
     let swapped = send(server, &mut connection, &mut write);
     if !S::HAS_ROW_LOCKS {

@@ -75,7 +75,7 @@ fn in_each_cell(check: fn(Cell) -> bool) {
 }
 
 /// Does the same with other ttls, in seconds.
-fn with_each_ttl(ttls: [u64; 2], check: fn(Cell) -> bool) {
+fn with_each_ttl<const N: usize>(ttls: [u64; N], check: impl Fn(Cell) -> bool + Copy + Send + 'static) {
     let mut failed = Vec::new();
     for ttl in ttls.map(Duration::from_secs) {
         for (kill_after, phase) in [ttl / 6, ttl / 2, ttl * 2 / 3].into_iter().flat_map(with_each_phase) {
@@ -167,6 +167,52 @@ fn a_holder_goes_on_if_a_slow_server_takes_over_well_before_the_stop() {
         cell.network.set_weather(Weather::Slow(Duration::from_millis(1700)), NEVER);
         cell.fail_over_before(cell.stop_at());
         cell.renew(1).is_ok()
+    });
+}
+
+#[test]
+fn a_holder_with_a_long_lease_finds_its_store_within_15_seconds_after_an_outage() {
+    let login = Duration::from_millis(2500);
+    for tenths in 1..10 {
+        with_each_ttl([60, 120, 600], move |mut cell| {
+            let now = BootInstant::now();
+            let until = now.after(cell.stop_at().since(now) * tenths / 10);
+            let found_by = until.max(cell.renewals.due()).after(Duration::from_millis(15_200) + login);
+            cell.network.set_weather(Weather::Queue(login), NEVER);
+            cell.network.cut(Cut { from: now, until });
+            found_by > cell.stop_at() || cell.renew(1).is_ok() && BootInstant::now() < found_by
+        });
+    }
+}
+
+#[test]
+fn a_holder_with_a_long_lease_goes_on_if_its_store_is_slow_after_an_outage() {
+    for weather in [Weather::Queue, Weather::Slow] {
+        with_each_ttl([300, 600], move |mut cell| {
+            // The first hedge is lost, and the time of a short one is not enough.
+            let until = cell.renewals.due().after(Duration::from_secs(20));
+            let delay = cell.ttl / 5;
+            cell.network.set_weather(weather(delay), NEVER);
+            cell.network.cut(Cut { from: BootInstant::now(), until });
+            until.after(cell.ttl / 4 + delay) > cell.stop_at() || cell.renew(3).is_ok()
+        });
+    }
+}
+
+#[test]
+fn a_holder_with_a_long_lease_goes_on_if_a_new_server_answers_in_the_last_second() {
+    with_each_ttl([35, 600], |mut cell| {
+        cell.network.cut(Cut { from: BootInstant::now(), until: cell.stop_at().before(Duration::from_millis(500)) });
+        cell.renew(1).is_ok()
+    });
+}
+
+#[test]
+fn a_dead_store_gets_few_connections_from_a_holder_with_a_long_lease() {
+    with_each_ttl([120, 600], |mut cell| {
+        let short_hedges = cell.stop_at().since(cell.renewals.due()).as_secs() / 15;
+        cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });
+        cell.renew(1).is_err() && u64::from(cell.network.connections()) <= short_hedges + 7
     });
 }
 
