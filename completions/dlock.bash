@@ -860,7 +860,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__prune)
-            opts="-S -q -v -h --unused-for --build-numbers --dry-run --yes --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-S -q -v -h --unused-for --build-numbers --successes --dry-run --yes --json --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

@@ -104,7 +104,7 @@ pub(crate) enum Subcommand {
     Wait(Wait),
     /// Give up the times of a job that have passed without a success
     Dismiss(Dismiss),
-    /// Remove the schedule, build number and past runs of a free lock
+    /// Remove the schedule, build number and past runs of free locks
     Forget(Forget),
     /// Delete the locks that no run has asked for in a long time
     Prune(Prune),
@@ -306,10 +306,11 @@ pub(crate) struct Dismiss {
 }
 
 /// `dlock forget`.
-#[derive(Debug, Default, Args)]
+#[derive(Debug, Args)]
 pub(crate) struct Forget {
-    /// The name of the lock
-    pub(crate) key: OsString,
+    /// The names of the locks
+    #[arg(required = true, value_name = "KEY")]
+    pub(crate) keys: Vec<OsString>,
     /// Do not ask for confirmation
     #[arg(long)]
     pub(crate) yes: bool,
@@ -328,6 +329,9 @@ pub(crate) struct Prune {
     /// Also delete locks with a build number; an old build can then get them again
     #[arg(long)]
     pub(crate) build_numbers: bool,
+    /// Also delete locks with a success in the last 30 days, unless they were used with --once-per
+    #[arg(long)]
+    pub(crate) successes: bool,
     /// Delete nothing; list the locks that would be deleted
     #[arg(long)]
     pub(crate) dry_run: bool,

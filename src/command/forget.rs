@@ -1,4 +1,4 @@
-//! `dlock forget`: removes the successes, the schedule, the build number and the history of a free key.
+//! `dlock forget`: removes the successes, the schedule, the build number and the history of free keys.
 
 use std::io::{self, IsTerminal};
 use std::ops::Range;
@@ -13,60 +13,115 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Forgotten, Holder, Key, Record, Timestamp};
 use crate::output::{self, Level};
-use crate::store::OpenMode;
+use crate::store::{OpenMode, Store, StoreError};
 
-/// The exit status if the store has nothing to forget.
-const UNKNOWN: ExitStatus = ExitStatus::Code(1);
+/// Why a key is not forgotten. With several keys, the greatest value decides the exit status.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    Unknown,
+    Held,
+}
 
-/// Removes the past of a key, unless the key is held.
+/// One run of the subcommand.
+struct Forgetting<'a> {
+    settings: &'a Settings,
+    store: &'a dyn Store,
+    obstacle: Option<Obstacle>,
+}
+
+/// Removes the past of each key that is not held.
 pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let key = config::key(&forget.key)?;
+    let mut keys = forget.keys.iter().map(|key| config::key(key)).collect::<Result<Vec<Key>, _>>()?;
+    keys.sort_unstable();
+    keys.dedup();
     if !forget.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to forget without confirmation"));
     }
-    let store = super::open(settings, OpenMode::Look)?;
-    let mut is_confirmed = forget.yes;
-    let mut has_warned = false;
-    // The key may change while the user answers, or be granted before the request arrives.
-    loop {
-        let record =
-            super::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
+    let store = &*super::open(settings, OpenMode::Look)?;
+    let mut forgetting = Forgetting { settings, store, obstacle: None };
+    if !forget.yes {
+        let mut free = Vec::new();
+        for key in keys {
+            if let Some(record) = forgetting.read(&key)? {
+                warn_if_overdue(&record, store.now());
+                free.push(key);
+            }
+        }
+        if !free.is_empty() && !confirm(&free)? {
+            return Ok(Code::Busy.into());
+        }
+        keys = free;
+    }
+    // A key may have changed while the user answered.
+    for key in &keys {
+        let Some(record) = forgetting.read(key)? else { continue };
+        if forget.yes {
+            warn_if_overdue(&record, store.now());
+        }
+        forgetting.write(&record)?;
+    }
+    Ok(match forgetting.obstacle {
+        None => ExitStatus::OK,
+        Some(Obstacle::Unknown) => ExitStatus::Code(1),
+        Some(Obstacle::Held) => Code::Busy.into(),
+    })
+}
+
+fn confirm(keys: &[Key]) -> Result<bool, ExitError> {
+    let names: Vec<&str> = keys.iter().map(Key::as_str).collect();
+    let question = format!("forget the last success, the schedule and the history of '{}'?", names.join("', '"));
+    output::confirm(&question).map_err(|error| ExitError::os("cannot ask for confirmation", &error))
+}
+
+impl Forgetting<'_> {
+    /// Returns the record of a free key that has a past. Tells the user of any other key, and returns `None`.
+    fn read(&mut self, key: &Key) -> Result<Option<Record>, StoreError> {
+        let Self { settings, store, .. } = *self;
+        let record = super::retry(settings, store, || store.inspect(key))?.unwrap_or_else(|| Record::new(key.clone()));
         let leases: Vec<Holder> = record.holders.iter().filter(|holder| holder.pause.is_none()).cloned().collect();
         if !leases.is_empty() {
-            let taken = messages::taken(&key, &leases, 0, store.now());
+            let taken = messages::taken(key, &leases, 0, store.now());
             log_error!(Busy, "{taken}; only a free key can be forgotten: use 'dlock wait' or 'dlock unlock' first");
-            return Ok(Code::Busy.into());
+            self.note(Obstacle::Held);
+            return Ok(None);
         }
         if !record.has_past() {
-            let place = messages::place(settings, &*store);
-            log_warn!(NothingToShow, "'{key}' has no success, schedule or history{place}");
-            return Ok(UNKNOWN);
+            let place = messages::place(settings, store);
+            let hint = if key.is_pattern() { "; 'dlock forget' takes no patterns, so name each key" } else { "" };
+            log_warn!(NothingToShow, "'{key}' has no success, schedule or history{place}{hint}");
+            self.note(Obstacle::Unknown);
+            return Ok(None);
         }
-        if !has_warned {
-            let job = JobState::of(&record, store.now());
-            if let Some(missed) = job.missed_window() {
-                warn_of_missed_window(&key, missed);
-            } else if job.is_overdue() && io::stderr().is_terminal() {
-                log_warn!(Advice, "'{key}' is overdue; to run it again and keep its history, {CATCH_UP}");
-            }
-            has_warned = true;
-        }
-        if !is_confirmed {
-            let question = format!("forget the last success, the schedule and the history of '{key}'?");
-            is_confirmed =
-                output::confirm(&question).map_err(|error| ExitError::os("cannot ask for confirmation", &error))?;
-            if is_confirmed {
-                continue;
-            }
-            return Ok(Code::Busy.into());
-        }
+        Ok(Some(record))
+    }
+
+    /// Removes the past of a key, unless it was granted before the request arrives.
+    fn write(&mut self, record: &Record) -> Result<(), StoreError> {
+        let Self { settings, store, .. } = *self;
+        let key = &record.key;
         let state = Forgotten { fence: record.fence, at: store.now() };
-        if super::retry(settings, &*store, || store.forget(&key, state))? {
+        if super::retry(settings, store, || store.forget(key, state))? {
             messages::report(MessageCode::Forgotten, &format!("'{key}' is forgotten"));
-            return Ok(ExitStatus::OK);
+        } else {
+            log_error!(Busy, "'{key}' was acquired just now; only a free key can be forgotten: try again");
+            self.note(Obstacle::Held);
         }
-        log_error!(Busy, "'{key}' was acquired just now; only a free key can be forgotten: try again");
-        return Ok(Code::Busy.into());
+        Ok(())
+    }
+
+    fn note(&mut self, obstacle: Obstacle) {
+        self.obstacle = self.obstacle.max(Some(obstacle));
+    }
+}
+
+/// Tells the user what becomes of the time that a job has missed.
+fn warn_if_overdue(record: &Record, now: Timestamp) {
+    let key = &record.key;
+    let job = JobState::of(record, now);
+    if let Some(missed) = job.missed_window() {
+        warn_of_missed_window(key, missed);
+    } else if job.is_overdue() && io::stderr().is_terminal() {
+        log_warn!(Advice, "'{key}' is overdue; to run it again and keep its history, {CATCH_UP}");
     }
 }
 

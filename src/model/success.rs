@@ -4,7 +4,7 @@
 
 use super::history::{CommandExit, Event, EventKind};
 use super::record::Record;
-use super::{LeaseId, LevelId, Mode, Timestamp};
+use super::{LeaseId, LevelId, Mode, SkipReason, Timestamp};
 
 impl Record {
     /// Returns the release of the last job that succeeded.
@@ -13,6 +13,14 @@ impl Record {
         let released = self.events.iter().filter(|event| event.is_success());
         // Fences rise, even if the clock is set back.
         released.chain(self.success.as_deref()).max_by_key(|event| event.fence)
+    }
+
+    /// Returns whether a run that the record still knows has depended on an earlier success, as with `--once-per`.
+    pub(crate) fn has_used_once_per(&self) -> bool {
+        let kept = [self.attempt.as_deref(), self.success.as_deref()].into_iter().flatten();
+        let mut endings = self.events.iter().chain(kept).filter_map(|event| event.ending.as_ref());
+        // The success that a run is skipped for may be that of a run without the option.
+        endings.any(|ending| ending.once_per) || self.refused.iter().any(|run| run.skip_reason() == SkipReason::Done)
     }
 
     /// Returns how the command of a released lease has ended.

@@ -47,6 +47,32 @@ fn old_keys_are_deleted_and_the_others_are_spared_with_their_reasons(store: &Sto
     holder.finish().is(0, "", "");
 }
 
+#[test(quick(file, redis), ci(prunable), all(valkey, sentinel, cluster, ring, pooler, seaweedfs))]
+fn a_recent_success_is_deleted_on_request_unless_once_per_may_need_it(store: &Store) {
+    allow_deletion(store);
+    let run = |key, options: &[&str], command| store.run(&[&["run", "-q", key], options, &["--", command]].concat());
+    let daily = ["--once-per", "1d"];
+    run("once", &daily, "true").is(0, "", "");
+    run("by hand", &daily, "false").is(1, "", "");
+    run("by hand", &[], "true").is(0, "", "");
+    run("skipped", &[], "true").is(0, "", "");
+    run("skipped", &daily, "true").is(75, "", "");
+    run("plain", &[], "true").is(0, "", "");
+    run("shared", &["--shared"], "true").is(0, "", "");
+    use_key(store, "last");
+    await_unused(store, "last");
+    let report = assert_schema("prune", &prune(store, "*", &["--dry-run", "--json"]).stdout);
+    assert_eq!((&report["deleted"], &report["spared"]), (&json!(["last"]), &json!({ "success": 5 })));
+    let once_per = "3 with a success that --once-per may need; 'dlock forget' removes a success";
+    prune(store, "*", &["--yes", "--successes"]).is(0, &format!("deleted 3 keys, and spared 3:\n  {once_per}\n"), "");
+    assert_eq!(["plain", "shared"].map(|key| store.keeps(key)), [false, false]);
+    for key in ["once", "by hand", "skipped"] {
+        run(key, &daily, "true").is(75, "", "");
+    }
+    store.run(&["forget", "once", "by hand", "skipped", "--yes"]).is(0, "", "");
+    await_unused(store, "skipped");
+}
+
 #[test(quick(file, redis), ci(prunable), all(seaweedfs))]
 fn a_deleted_key_begins_anew_with_a_higher_token(store: &Store) {
     allow_deletion(store);
@@ -112,11 +138,13 @@ fn a_refused_run_is_a_use_but_a_pause_is_none() {
         on(0, &["run", key, "--", "true"]).is(0, "", "");
     }
     let prune_on = |day, span| on(day, &["prune", "*", "--unused-for", span, "--dry-run"]);
-    prune_on(29, "1d").is(0, "would delete 0 keys, and spare 2:\n  2 with a success in the last 30 days\n", "");
+    let successes = "2 with a success in the last 30 days; --successes deletes such keys";
+    prune_on(29, "1d").is(0, &format!("would delete 0 keys, and spare 2:\n  {successes}\n"), "");
     on(35, &["pause", "*", "--for", "1h"]).is(0, "", "");
     on(35, &["run", "-n", "asked", "--", "true"]).says(75, &["paused"]);
     on(35, &["resume", "*"]).is(0, "", "");
-    prune_on(40, "10d").is(0, "idle\nwould delete 1 key, and spare 1:\n  1 used in the last 10 days\n", "");
+    let used = "1 used in the last 10 days; a shorter --unused-for deletes such keys";
+    prune_on(40, "10d").is(0, &format!("idle\nwould delete 1 key, and spare 1:\n  {used}\n"), "");
 }
 
 #[test(quick(file, redis))]
@@ -127,7 +155,7 @@ fn a_job_is_deleted_after_it_was_forgotten_and_may_prune_itself(store: &Store) {
         &["run", "cleaner", "--schedule", "@weekly", "--", crate::support::DLOCK.path()],
         &prune_args("*", &["--yes"])[..],
     ];
-    store.run(&job.concat()).is(0, "deleted 1 key, and spared 1:\n  1 held\n", "");
+    store.run(&job.concat()).is(0, "deleted 1 key, and spared 1:\n  1 held; 'dlock wait' waits for the end\n", "");
 }
 
 #[test(quick(file))]

@@ -13,7 +13,7 @@ const MAX_OLD_KEYS: usize = 10_000;
 
 /// Returns a note if there are too many old keys. Reads records only while the answer is open.
 pub(super) fn finding(store: &dyn Store) -> Result<Option<Finding>, StoreError> {
-    let rule = Rule { unused_for: MAX_PERIOD, deletes_build_numbers: true };
+    let rule = Rule { unused_for: MAX_PERIOD, deletes_build_numbers: true, deletes_successes: false };
     let is_wanted = |key: &Key| !key.is_hidden() && *key != Key::pauses();
     let mut scan = Scan::new(Reader::without_retry(store), Reach::All, &is_wanted);
     let mut old = 0;

@@ -80,15 +80,17 @@ pub(super) const DISMISS: Page = Page {
 
 pub(super) const FORGET: Page = Page {
     about: &[
-        "Removes the last success, the schedule, the attempts, the build number and the history of KEY, so that its \
-         job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
+        "Removes the last success, the schedule, the attempts, the build number and the history of each KEY, so that \
+         its job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
          guard remembers stay. It asks for confirmation unless --yes is given. It warns if the job will not run again, \
          because its --start-within is over.",
+        "A KEY is never a pattern. If one lock is held or has nothing to remove, dlock still forgets the others. It stops \
+         at an error of the store.",
     ],
     exit: &[
-        ("0", "the data of the lock was removed"),
-        ("1", "the store has nothing to remove"),
-        ("75", "the lock is held, or the question was answered with no"),
+        ("0", "the data of all locks was removed"),
+        ("1", "a lock has nothing to remove"),
+        ("75", "a lock is held, or the question was answered with no"),
     ],
     examples: &[("Retire a job after removing its crontab line", "dlock forget nightly --yes")],
 };
@@ -99,8 +101,11 @@ pub(super) const PRUNE: Page = Page {
          history. A pause does not count as a use. It says how many locks it deletes and spares, and why. It asks for \
          confirmation unless --yes or --dry-run is given.",
         "It spares a lock that is held, cooling, waited for or paused, one that was resumed out of a pause that still \
-         lasts, one with a schedule, and one with a success in the last 30 days. It spares a lock with a build number \
-         unless --build-numbers is given. dlock forget retires a job with a schedule.",
+         lasts, and one with a schedule. It spares a lock with a build number unless --build-numbers is given. dlock \
+         forget retires a job with a schedule.",
+        "It spares a lock with a success in the last 30 days unless --successes is given. If the history of that lock has \
+         a run with --once-per, the lock stays even then, because the job would run again too early. dlock forget \
+         removes that success.",
         "It never deletes a lock that a run has just acquired, and later fencing tokens are higher than those of the \
          deleted lock. It refuses a store that cannot guarantee this: a quorum, and some S3 servers. On most servers, it \
          needs a right that locks do not need.",
@@ -108,6 +113,7 @@ pub(super) const PRUNE: Page = Page {
     exit: &[("0", "all old locks were deleted, or there are none"), ("75", "the question was answered with no")],
     examples: &[
         ("See what is old", "dlock prune '*' --unused-for 90d --dry-run"),
+        ("Make room in a store that has filled within a month", "dlock prune 'order-*' --unused-for 1d --successes"),
         (
             "In a crontab: delete the locks of old pull requests",
             "0 4 * * 0 dlock prune -q 'pr-*' --unused-for 30d --build-numbers --yes",

@@ -65,7 +65,7 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
     let timeout = settings.store_timeout.value;
     let checked = store.check_deletion((!prune.dry_run).then_some(timeout));
     let least_age = checked.map_err(|error| gave_up_on(error, timeout))?;
-    let rule = Rule { unused_for, deletes_build_numbers: prune.build_numbers };
+    let rule = Rule { unused_for, deletes_build_numbers: prune.build_numbers, deletes_successes: prune.successes };
     let mut pruning = Pruning { settings, store: &*store, rule, spared: Spared::default(), error: None };
     let old = pruning.find(&patterns)?;
     if must_ask && !old.is_empty() && !pruning.confirm(old.len())? {

@@ -15,20 +15,43 @@ use crate::model::Key;
 pub(super) struct Spared(BTreeMap<Reason, u64>);
 
 impl Reason {
-    /// Returns the name in JSON, and the words for people.
-    const fn texts(self) -> (&'static str, &'static str) {
+    /// Returns the name in JSON.
+    const fn name(self) -> &'static str {
         match self {
-            Self::Held => ("held", "held"),
-            Self::Cooling => ("cooling", "cooling after --min-hold"),
-            Self::Awaited => ("waited_for", "waited for"),
-            Self::Paused => ("paused", "paused"),
-            Self::Resumed => ("resumed", "resumed out of a pause that still lasts"),
-            Self::Schedule => ("schedule", "with a schedule; 'dlock forget' retires a job"),
-            Self::Used => ("used", "used in the last "),
-            Self::Success => ("success", "with a success in the last 30 days"),
-            Self::BuildNumber => ("build_number", "with a build number; --build-numbers deletes such keys"),
-            Self::Unreadable => ("unreadable", "with a record that cannot be read"),
+            Self::Held => "held",
+            Self::Cooling => "cooling",
+            Self::Awaited => "waited_for",
+            Self::Paused => "paused",
+            Self::Resumed => "resumed",
+            Self::Schedule => "schedule",
+            Self::Used => "used",
+            Self::OncePer | Self::Success => "success",
+            Self::BuildNumber => "build_number",
+            Self::Unreadable => "unreadable",
         }
+    }
+
+    /// Returns the words for people: the reason, and its way out.
+    fn words(self, unused_for: Duration) -> String {
+        let words = match self {
+            Self::Held => "held; 'dlock wait' waits for the end",
+            Self::Cooling => "cooling after --min-hold; 'dlock unlock' ends that",
+            Self::Awaited => "waited for; 'dlock status' shows the waiters",
+            Self::Paused => "paused; 'dlock resume' ends a pause",
+            Self::Resumed => "resumed out of a pause that still lasts; 'dlock resume PATTERN' ends that pause",
+            Self::Schedule => "with a schedule; 'dlock forget' retires a job",
+            Self::Used => {
+                return format!(
+                    "used in the last {}; a shorter --unused-for deletes such keys",
+                    days_or_less(unused_for)
+                );
+            }
+            Self::OncePer => "with a success that --once-per may need; 'dlock forget' removes a success",
+            Self::Success => "with a success in the last 30 days; --successes deletes such keys",
+            Self::BuildNumber => "with a build number; --build-numbers deletes such keys",
+            Self::Unreadable => "with a record that cannot be read; 'dlock status KEY' says what to do",
+        };
+        words.into()
     }
 }
 
@@ -49,8 +72,7 @@ impl Spared {
         let mut lines =
             vec![format!("{delete} {}, and {spare} {total}{colon}", messages::count(deleted as u64, "key"))];
         for (reason, count) in &self.0 {
-            let span = if *reason == Reason::Used { days_or_less(unused_for) } else { String::new() };
-            lines.push(format!("  {count:>0$} {1}{span}", total.len(), reason.texts().1));
+            lines.push(format!("  {count:>0$} {1}", total.len(), reason.words(unused_for)));
         }
         lines
     }
@@ -59,7 +81,8 @@ impl Spared {
     pub(super) fn json(&self, store: &str, is_dry_run: bool, deleted: &[Key]) -> impl Iterator<Item = String> {
         let mut report = json!({ "schema": SCHEMA, "store": store, "dry_run": is_dry_run, "spared": {} });
         for (reason, count) in &self.0 {
-            report["spared"][reason.texts().0] = json!(count);
+            let spared = &mut report["spared"][reason.name()];
+            *spared = json!(spared.as_u64().unwrap_or_default() + count);
         }
         report_with(report, "deleted", deleted.iter().map(|key| Item::new(&json!(key.as_str()))))
     }

@@ -16,7 +16,9 @@ pub(in crate::command) enum Reason {
     Resumed,
     Schedule,
     Used,
-    /// `--once-per` may still need its success.
+    /// A run has used `--once-per`, which may still need its success.
+    OncePer,
+    /// A run that begins to use `--once-per` could need its success.
     Success,
     BuildNumber,
     Unreadable,
@@ -27,6 +29,7 @@ pub(in crate::command) enum Reason {
 pub(in crate::command) struct Rule {
     pub(in crate::command) unused_for: Duration,
     pub(in crate::command) deletes_build_numbers: bool,
+    pub(in crate::command) deletes_successes: bool,
 }
 
 impl Rule {
@@ -36,6 +39,7 @@ impl Rule {
             record.holders.iter().any(|holder| holder.pause.is_none() && is_wanted(holder))
         };
         let last_success = record.last_success().map(|success| success.at).max(record.secondary_success);
+        let has_success = last_success.is_some_and(|at| at.after(MAX_PERIOD) >= now);
         let reasons = [
             (has_lease(|holder| !holder.is_cooling()), Reason::Held),
             (has_lease(Holder::is_cooling), Reason::Cooling),
@@ -43,7 +47,8 @@ impl Rule {
             (record.pauses().next().is_some(), Reason::Paused),
             (record.schedule.is_some(), Reason::Schedule),
             (record.last_use().after(self.unused_for) >= now, Reason::Used),
-            (last_success.is_some_and(|at| at.after(MAX_PERIOD) >= now), Reason::Success),
+            (has_success && record.has_used_once_per(), Reason::OncePer),
+            (has_success && !self.deletes_successes, Reason::Success),
             (record.sequence.is_some() && !self.deletes_build_numbers, Reason::BuildNumber),
         ];
         reasons.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)

@@ -77,9 +77,6 @@ released_structs! {
     /// `dlock wait`.
     Wait { key: OsString, wait: Option<String> }
 
-    /// `dlock forget`.
-    Forget { key: OsString, yes: bool }
-
     /// `dlock fence`.
     Fence { key: OsString }
 
@@ -139,6 +136,29 @@ impl Released for History {
     }
 }
 
+/// `dlock forget`.
+#[derive(Debug)]
+pub struct Forget {
+    pub key: OsString,
+    pub yes: bool,
+}
+
+impl Released for Forget {
+    type Successor = args::Forget;
+
+    fn novelty(forget: &args::Forget) -> Option<&'static str> {
+        (forget.keys.len() > 1).then_some("forget KEY KEY")
+    }
+
+    fn of(forget: args::Forget) -> Self {
+        Self { key: forget.keys.into_iter().next().unwrap_or_default(), yes: forget.yes }
+    }
+
+    fn successor(&self) -> args::Forget {
+        args::Forget { keys: vec![self.key.clone()], yes: self.yes }
+    }
+}
+
 /// `dlock completions`.
 #[derive(Debug)]
 pub struct Completions {
@@ -192,7 +212,7 @@ impl clap::CommandFactory for Cli {
     }
 }
 
-parsed_as_successor!(Args: History Completions Cli);
+parsed_as_successor!(Args: History Forget Completions Cli);
 
 /// Defines [`Subcommand`].
 macro_rules! released_verbs {
@@ -217,6 +237,7 @@ macro_rules! released_verbs {
                     args::Subcommand::Run(run) if run.dry_run => Some("--dry-run"),
                     args::Subcommand::Run(run) if run.catch_up => Some("--catch-up"),
                     args::Subcommand::Pause(pause) if pause.wait.is_some() => Some("--wait"),
+                    args::Subcommand::Forget(forget) => Forget::novelty(forget),
                     _ => None,
                 }
             }

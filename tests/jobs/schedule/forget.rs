@@ -2,6 +2,7 @@
 
 use super::{run_at, run_job};
 use crate::support::Store;
+use crate::support::terminal::Terminal;
 use crate::support::wall_clock::WallClock;
 
 #[test(quick(file, redis), all(every_store))]
@@ -29,6 +30,41 @@ fn the_past_goes_and_the_fence_and_the_pauses_stay(store: &Store) {
     store.run(&["run", "-n", "k", "--once-per", "1h", "--", "false"]).is(1, "", "");
     run_job(store, "k", "-n", "echo again").is(0, "again\n", "");
     run_job(store, "k", "-q", "true").is(75, "", "");
+}
+
+#[test(quick(file, redis))]
+fn several_keys_are_forgotten_although_one_is_held_or_unknown(store: &Store) {
+    let is_done = |key| store.run(&["run", "-q", key, "--once-per", "1h", "--", "true"]).status.code() == Some(75);
+    let keys = ["a", "b", "c", "d"];
+    assert_eq!(keys.map(is_done), [false; 4]);
+    store.run(&["forget", "a", "", "--yes"]).says(64, &["at least one character"]);
+    store.run(&["forget", "*", "--yes"]).says(1, &["'*' has no success", "takes no patterns"]);
+    assert_eq!(keys.map(is_done), [true; 4]);
+    store.run(&["forget", "b", "a", "b", "--yes"]).is(0, "", "");
+    assert_eq!(keys.map(is_done), [false, false, true, true]);
+    store.run(&["forget", "a-typo", "c", "--yes"]).says(1, &["'a-typo' has no success"]);
+    let holder = store.hold("b");
+    assert_eq!(store.run(&["forget", "b", "c-typo", "d", "--yes"]).status.code(), Some(75));
+    holder.finish().is(0, "", "");
+    assert_eq!(keys.map(is_done), [true, true, false, false]);
+}
+
+#[test]
+fn one_question_covers_all_keys_that_can_be_forgotten() {
+    let store = Store::new();
+    for key in ["a", "b"] {
+        store.run(&["run", key, "--", "true"]).is(0, "", "");
+    }
+    for (answer, code) in [("n\n", 75), ("y\n", 1)] {
+        let mut terminal = Terminal::start(&store, &mut store.dlock(&["forget", "a", "typo", "b"]));
+        terminal.shows("'typo' has no success");
+        terminal.shows("the history of 'a', 'b'? [y/N]");
+        terminal.types(answer);
+        assert_eq!(terminal.ends().code(), Some(code));
+    }
+    for key in ["a", "b"] {
+        store.run(&["forget", key, "--yes"]).says(1, &["has no success"]);
+    }
 }
 
 #[test]

@@ -80,7 +80,8 @@ fn a_key_that_is_acquired_before_the_rename_of_its_head_stays(store: &Store) {
     let pruning = Running::start(strace.arg(&log).arg(DLOCK.path()).args(prune_args("k", &["--yes"])));
     wait_for("the rename", || fs::read_to_string(&log).is_ok_and(|calls| calls.contains("rename")));
     let holder = store.hold("k");
-    pruning.finish().is(0, "deleted 0 keys, and spared 1:\n  1 used in the last 0s\n", "");
+    let used = "1 used in the last 0s; a shorter --unused-for deletes such keys";
+    pruning.finish().is(0, &format!("deleted 0 keys, and spared 1:\n  {used}\n"), "");
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["held"]);
     holder.finish().is(0, "", "");
 }
