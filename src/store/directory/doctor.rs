@@ -2,6 +2,8 @@
 
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{SFlag, fstatat};
 use nix::sys::statvfs::Statvfs;
 use nix::unistd::{Gid, Group, Uid, User};
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,9 @@ use crate::store::diagnosis::{Diagnosis, Finding};
 /// The limits for a warning, in bytes and in files. A key needs 8 KiB once it was held.
 const MIN_FREE_BYTES: u64 = 16 << 20;
 const MIN_FREE_FILES: u64 = 128;
+
+/// The most files that a finding names.
+const MAX_NAMED: usize = 5;
 
 /// The room that is left on a file system.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -85,6 +90,37 @@ pub(in crate::store) fn check_rights(rights: Rights, diagnosis: &mut Diagnosis) 
             "use another directory for root, unless you trust that user",
         ));
     }
+}
+
+/// Returns the `names` in a shared directory that its group cannot use, in sorted order.
+pub(in crate::store) fn unshared<'a>(
+    fd: &OwnedFd,
+    rights: Rights,
+    names: impl Iterator<Item = &'a str>,
+) -> Vec<String> {
+    let Some(group) = rights.group else { return Vec::new() };
+    let is_unshared = |name: &&str| {
+        // The entry has just been deleted, or another check reports the error.
+        let Ok(stat) = fstatat(fd, *name, AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
+        let needed = if stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits() { 0o070 } else { 0o060 };
+        stat.st_gid != group || stat.st_mode & needed != needed
+    };
+    let mut names: Vec<String> = names.filter(is_unshared).map(str::to_owned).collect();
+    names.sort();
+    names
+}
+
+/// Warns of the entries that are [`unshared`]. They are usually older than the change of the directory's group.
+pub(in crate::store) fn check_sharing(rights: Rights, unshared: &[String], diagnosis: &mut Diagnosis) {
+    let Some(group) = rights.group.filter(|_| !unshared.is_empty()) else { return };
+    let (named, others) = unshared.split_at(unshared.len().min(MAX_NAMED));
+    let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    diagnosis.findings.push(Finding::warning(
+        FindingId::UnusableKeyFiles,
+        format!("the group of the directory cannot use '{}'{others}", named.join("', '")),
+        "its other members cannot acquire these keys, or see whether their jobs are overdue",
+        format!("run 'chgrp -R {group} DIR' and 'chmod -R g+rwX DIR' as root"),
+    ));
 }
 
 fn user_name(uid: u32) -> String {

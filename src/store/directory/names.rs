@@ -16,6 +16,10 @@ pub(in crate::store) const NFS_MARKER: &str = "dlock.nfs";
 /// The longest encoded key that is used as a file name as it is. The limit of file systems is 255 bytes.
 const MAX_ENCODED_KEY: usize = 200;
 
+/// The lengths of the two parts of the name of a longer key.
+const HASH_LENGTH: usize = 64;
+const KEPT_OF_LONG_KEY: usize = MAX_ENCODED_KEY - 1 - HASH_LENGTH;
+
 /// The characters that are percent-encoded in file names.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
 
@@ -33,7 +37,7 @@ pub(in crate::store) fn file_name(key: &Key, suffix: &str) -> String {
         return encoded.into_owned() + suffix;
     }
     let hash = Sha256::digest(key.as_str());
-    let mut name = format!("{}+", &encoded[..MAX_ENCODED_KEY - 65]);
+    let mut name = format!("{}+", &encoded[..KEPT_OF_LONG_KEY]);
     for byte in hash {
         use std::fmt::Write as _;
         let _ = write!(name, "{byte:02x}");
@@ -47,9 +51,20 @@ pub(in crate::store) fn parse_name(name: &str, suffix: &str) -> Option<Key> {
     Key::parse(&key).ok().filter(|key| file_name(key, suffix) == name)
 }
 
+/// Returns the name under which a list shows a record that cannot be read. Returns `None` if no key has this file name.
+///
+/// For a long key, that is its beginning with the hash.
+pub(in crate::store) fn listed_name(name: &str, suffix: &str) -> Option<Key> {
+    let Some((beginning, hash)) = name.strip_suffix(suffix)?.split_once('+') else { return parse_name(name, suffix) };
+    if beginning.len() != KEPT_OF_LONG_KEY || hash.len() != HASH_LENGTH {
+        return None;
+    }
+    Key::parse(&format!("{}+{hash}", percent_decode_str(beginning).decode_utf8_lossy())).ok()
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{LOCK_SUFFIX, file_name};
+    use super::{LOCK_SUFFIX, file_name, listed_name};
     use crate::model::Key;
 
     fn name(key: &str) -> String {
@@ -70,5 +85,15 @@ mod tests {
         assert!(long.len() < 255 && long.contains('+'), "{long}");
         assert_ne!(long, name(&format!("{}e", "é".repeat(99))));
         assert!(!name("a+b").contains('+'));
+    }
+
+    #[test]
+    fn each_file_of_a_key_has_a_name_in_a_list() {
+        for start in ["", "a", "ab", "abc", "abcd", "abcde", "a+b"] {
+            let listed = listed_name(&name(&format!("{start}{}", "é".repeat(90))), LOCK_SUFFIX).expect("a name");
+            assert!(listed.as_str().starts_with(&format!("{start}éé")), "{listed}");
+        }
+        assert_eq!(listed_name("a%2Bb.lock", LOCK_SUFFIX), Key::parse("a+b").ok());
+        assert_eq!(listed_name("a+b.lock", LOCK_SUFFIX), None);
     }
 }

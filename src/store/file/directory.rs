@@ -18,7 +18,7 @@ use nix::unistd::{UnlinkatFlags, fchown, fsync, geteuid, linkat, unlinkat};
 use super::format::{self, Content};
 use crate::codes::log_warn_once;
 use crate::model::Key;
-use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER, file_name, parse_name};
+use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER, file_name, listed_name, parse_name};
 use crate::store::directory::{FileSystem, Rights, create_directory, io_error, untrusted};
 use crate::store::{ErrorKind, StoreError};
 
@@ -236,6 +236,11 @@ impl Directory {
     /// Returns the key for a file name, or `None` if the name does not contain the whole key.
     pub(super) fn parse_name(&self, name: &str) -> Option<Key> {
         parse_name(name, self.kind.suffix())
+    }
+
+    /// See [`listed_name`].
+    pub(super) fn listed_name(&self, name: &str) -> Option<Key> {
+        listed_name(name, self.kind.suffix())
     }
 
     /// Returns the key in the content of a file.

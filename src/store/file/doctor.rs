@@ -14,7 +14,9 @@ use crate::codes::FindingId;
 use crate::process::read_proc;
 use crate::store::StoreError;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::directory::doctor::{Space, check_file_system, check_rights, check_space, mount_of};
+use crate::store::directory::doctor::{
+    Space, check_file_system, check_rights, check_sharing, check_space, mount_of, unshared,
+};
 use crate::store::directory::{FileSystem, io_error};
 use crate::sys;
 
@@ -116,9 +118,12 @@ fn check_access(directory: &Directory, fd: &OwnedFd, diagnosis: &mut Diagnosis) 
             "run 'chmod u+wx' on the directory as its owner, or name another directory",
         ));
     }
+    let names = directory.file_names()?;
+    let names = names.iter().filter_map(|name| name.to_str());
+    let unshared = unshared(fd, directory.rights, names.clone());
+    check_sharing(directory.rights, &unshared, diagnosis);
     let mut errors = Vec::new();
-    for name in directory.file_names()? {
-        let Some(name) = name.to_str() else { continue };
+    for name in names.filter(|name| unshared.binary_search_by(|known| known.as_str().cmp(name)).is_err()) {
         let path = directory.path().join(name);
         let readable = directory.open_by_name(name).map(drop);
         let writable = || may(name, AccessFlags::W_OK).map_err(|error| io_error("write", &path, &error.into()));

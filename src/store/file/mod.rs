@@ -11,6 +11,7 @@ mod dismissal;
 mod doctor;
 mod format;
 mod key_file;
+mod list;
 mod liveness;
 mod lock;
 mod snapshot;
@@ -32,19 +33,19 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{AccessFlags, access};
 
 use self::directory::{Directory, Kind};
-use self::format::{Content, Page};
+use self::format::Page;
 use self::key_file::{KeyFile, LockedFile};
 use self::liveness::LivenessLock;
 use self::snapshot::{Extent, MAX_READS, Snapshot};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
 use super::{
-    Capabilities, ErrorKind, Observer, RecordBackend, Scope, StoreError, WaitFor, examination, lock as lock_mutex,
+    Capabilities, ErrorKind, Observer, Reach, RecordBackend, Scope, StoreError, WaitFor, examination,
+    lock as lock_mutex,
 };
 use crate::clock::BootInstant;
 use crate::codes::log_warn_if_new;
 use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
-use crate::os::progress::Progress;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::directory::io_error;
 
@@ -271,33 +272,16 @@ impl RecordBackend for FileBackend {
     }
 
     fn keys(&self, _: Scope) -> Result<Vec<Key>, StoreError> {
-        let (mut keys, progress) = (Vec::new(), Progress::start());
-        for name in self.directory.file_names()? {
-            progress.advance(1, None);
-            let Some(name) = name.to_str() else { continue };
-            let path = self.directory.path().join(name);
-            let read = |file: File| format::read(&file).map_err(|error| io_error("read", &path, &error));
-            let content = match self.directory.open_by_name(name).and_then(|file| file.map(read).transpose()) {
-                Ok(content) => content,
-                Err(error) => {
-                    // A file that cannot be read does not hide the others.
-                    log_warn_if_new!(UnreadableRecord, "{error}");
-                    continue;
-                }
-            };
-            let key = match content {
-                Some(Content::Page(page)) => page.key().filter(|key| self.directory.file_name(key) == name),
-                // The file may just be being written. If not, inspecting the key reports the damage.
-                Some(Content::Damaged) => self.directory.parse_name(name),
-                Some(Content::Empty) | None => continue,
-            };
-            match key {
-                Some(key) => keys.push(key),
-                None => log_warn_if_new!(ForeignEntry, "'{}' is not a dlock record; dlock ignores it", path.display()),
-            }
+        let super::Page { mut keys, records, .. } = list::all(&self.directory)?;
+        for error in records.into_iter().filter_map(|(_, record)| record.err()) {
+            log_warn_if_new!(UnreadableRecord, "{error}");
         }
         keys.sort();
         Ok(keys)
+    }
+
+    fn list_page(&self, _: Reach, _: Option<&str>) -> Result<super::Page, StoreError> {
+        list::all(&self.directory)
     }
 
     fn refusal_interval(&self) -> Duration {

@@ -28,7 +28,7 @@ use self::connection::Connection;
 pub(crate) use self::connection::end_helper;
 use self::error::{Reported, RequestError};
 pub(crate) use self::helper::serve_if_asked;
-use self::protocol::Request;
+use self::protocol::{Listed, Request};
 use self::transact::Version;
 pub(crate) use self::url::NfsAddress;
 use crate::clock::BootInstant;
@@ -99,9 +99,10 @@ impl Remote for NfsBackend {
     fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
         let request = Request::List { from: from.and_then(|from| from.parse().ok()).unwrap_or_default() };
         let until = self.until();
-        let (keys, next): (_, Option<u64>) =
+        let Listed { keys, unusable, next } =
             self.with_connection(until, |connection| connection.ask(&request, until))?;
-        Ok(Page::new(keys, next.map(|next| next.to_string())))
+        let records = unusable.into_iter().map(|(key, why)| (key, Err(self.error(RequestError::Invalid(why)))));
+        Ok(Page { records: records.collect(), ..Page::new(keys, next.map(|next| next.to_string())) })
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

@@ -18,7 +18,7 @@ pub(super) enum Request {
     SetUp { may_be_local: bool },
     /// Returns the server's time.
     Time,
-    /// Returns some keys from a position in the directory on, and the position after them unless they are the last ones.
+    /// Returns [`Listed`], from a position in the directory on.
     List { from: u64 },
     /// Returns [`Facts`].
     Examine,
@@ -60,6 +60,16 @@ pub(super) enum Found {
     Unusable(String),
 }
 
+/// A part of the directory.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Listed {
+    pub(super) keys: Vec<Key>,
+    /// The long keys whose records cannot be read, each with its name for a list and the reason.
+    pub(super) unusable: Vec<(Key, String)>,
+    /// The position after this part, unless it is the last one.
+    pub(super) next: Option<u64>,
+}
+
 /// A write on the condition that the key has the head `from`, or does not exist.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Swap {
@@ -89,4 +99,6 @@ pub(super) struct Facts {
     pub(super) space: Space,
     /// A file of a `file:` store, if there is one.
     pub(super) lock_file: Option<String>,
+    /// The entries that the group of a shared directory cannot use.
+    pub(super) unshared: Vec<String>,
 }

@@ -100,6 +100,22 @@ fn a_damaged_or_foreign_record_is_refused_and_not_changed() {
     store.run(&RUN).is(0, "", "");
 }
 
+#[test]
+fn a_list_reports_each_file_that_may_hide_a_job() {
+    let store = Store::new();
+    store.run(&["run", &"é".repeat(100), "--schedule", "@yearly", "--", "true"]).is(0, "", "");
+    let mut files = fs::read_dir(store.path("locks")).expect("a directory").map(|entry| entry.expect("a file").path());
+    let long = files.find(|path| path.to_string_lossy().contains("%C3%A9")).expect("the file of the job");
+    fs::create_dir(store.path("locks/of-a-script.lock")).expect("a directory");
+    store.run(&["overdue", "-q"]).is(0, "", "");
+    symlink(&long, store.key_file("moved")).expect("a link");
+    store.run(&["overdue", "-q"]).says(73, &["jobs may be missing"]);
+    fs::remove_file(store.key_file("moved")).expect("it is ours");
+    fs::write(&long, "text").expect("it is ours");
+    store.run(&["overdue", "-q"]).says(73, &["jobs may be missing"]);
+    assert!(store.run(&["status", "--all"]).stderr.contains("is damaged"));
+}
+
 /// Returns the same record with a layout that no released dlock knows.
 fn newer_layout(page: &[u8]) -> Vec<u8> {
     const HEADER: usize = 48;

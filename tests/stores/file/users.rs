@@ -291,3 +291,30 @@ fn a_key_file_of_a_user_outside_the_group_is_refused_and_not_changed() {
     chown(&file, Some(BOB), Some(TEAM)).expect("we are root");
     as_user(&store, ALICE, TEAM, &RUN).is(0, "", "");
 }
+
+#[test]
+fn a_member_of_the_group_learns_of_the_jobs_whose_files_it_cannot_read() {
+    if !is_root() {
+        return;
+    }
+    for key in ["backup".into(), "é".repeat(100)] {
+        let store = Store::new();
+        store.run(&["run", &key, "--schedule", "@yearly", "--", "true"]).is(0, "", "");
+        let locks = store.path("locks");
+        chown(&locks, None, Some(TEAM)).expect("we are root");
+        set_mode(&locks, 0o2770);
+        let as_bob = |args: &[&str]| as_user(&store, BOB, TEAM, args);
+        as_bob(&["overdue", "-q"]).says(73, &["jobs may be missing"]);
+        as_bob(&["pause", "-q", "*", "--for", "1h"]).says(73, &["permission denied"]);
+        let start = if key == "backup" { "backup.lock'" } else { "%C3%A9" };
+        for report in [store.run(&["doctor", "--json"]), as_bob(&["doctor", "--json"])] {
+            assert_eq!(report.status.code(), Some(1));
+            assert_eq!(report.stdout.matches("unusable-key-files").count(), 1, "{report:#?}");
+            assert!(report.stdout.contains(&format!("the group of the directory cannot use '{start}")), "{report:#?}");
+        }
+        finish(command("chgrp").args(["-R", &TEAM.to_string()]).arg(&locks)).is(0, "", "");
+        finish(command("chmod").args(["-R", "g+rwX"]).arg(&locks)).is(0, "", "");
+        as_bob(&["overdue", "-q"]).is(0, "", "");
+        assert!(!store.run(&["doctor", "--json"]).stdout.contains("unusable-key-files"));
+    }
+}

@@ -119,6 +119,32 @@ fn the_owner_and_the_group_can_use_what_root_and_other_members_have_made() {
 }
 
 #[test(ci(nfs))]
+fn doctor_names_the_keys_that_the_group_cannot_use() {
+    if !is_root() {
+        return;
+    }
+    let store = shared();
+    with_nfs(&store, &["setup", "--local"]).store_id();
+    with_nfs(&store, &RUN).is(0, "", "");
+    let is_named = || with_nfs(&store, &["doctor", "--json"]).stdout.contains("cannot use 'k.key'");
+    assert!(!is_named());
+    set_mode(&store.path("locks/k.key"), 0o2760);
+    assert!(is_named());
+}
+
+#[test(ci(nfs))]
+fn a_list_reports_a_damaged_key_whose_name_is_too_long_for_its_directory(store: &Store) {
+    store.run(&["run", &"é".repeat(100), "--schedule", "@yearly", "--", "true"]).is(0, "", "");
+    let folder = names(&store.path("locks")).into_iter().find(|name| name.contains('+')).expect("a long name");
+    let folder = store.path("locks").join(folder);
+    let record = folder.join(names(&folder).into_iter().rfind(|name| name.starts_with("d.")).expect("a record"));
+    fs::write(&record, "{").expect("it is ours");
+    store.run(&["overdue", "-q"]).says(78, &["jobs may be missing"]);
+    fs::remove_file(&record).expect("it is ours");
+    store.run(&["overdue", "-q"]).says(78, &["jobs may be missing"]);
+}
+
+#[test(ci(nfs))]
 fn a_damaged_key_is_not_granted_and_hides_no_other(store: &Store) {
     let long = "é".repeat(100);
     for key in ["no-head", "no-record", "cut", &long] {

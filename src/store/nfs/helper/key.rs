@@ -17,8 +17,8 @@ use super::share::{README, Share, failure};
 use super::{deletion, sweep};
 use crate::clock::BootInstant;
 use crate::model::Key;
-use crate::store::directory::names::{NFS_MARKER, file_name, parse_name};
-use crate::store::nfs::protocol::{Found, Head, Renamed, Swap};
+use crate::store::directory::names::{NFS_MARKER, file_name, listed_name, parse_name};
+use crate::store::nfs::protocol::{Found, Head, Listed, Renamed, Swap};
 use crate::store::{ErrorKind, StoreError};
 
 /// The end of the name of a key's directory.
@@ -57,35 +57,47 @@ impl Head {
     }
 }
 
-/// Returns the keys from a position in the directory on, as many as a moment allows, and the position after them.
-pub(super) fn list(share: &Share, mut from: u64) -> Result<(Vec<Key>, Option<u64>), StoreError> {
-    let (mut keys, until) = (Vec::new(), BootInstant::now().after(PAGE_TIME));
+/// Returns the keys from a position in the directory on, as many as a moment allows.
+pub(super) fn list(share: &Share, mut from: u64) -> Result<Listed, StoreError> {
+    let (mut listed, until) = (Listed::default(), BootInstant::now().after(PAGE_TIME));
     loop {
         let entries = share.top.list_from(from).map_err(|errno| failure("list", &share.path, errno))?;
         if entries.is_empty() {
-            return Ok((keys, None));
+            return Ok(listed);
         }
         for (name, next) in entries {
-            if name.ends_with(SUFFIX) {
-                keys.extend(key_of(share, &name)?);
-            }
+            add_entry(share, &name, &mut listed)?;
             from = next;
             if until.left().is_zero() {
-                return Ok((keys, Some(from)));
+                return Ok(Listed { next: Some(from), ..listed });
             }
         }
     }
 }
 
-/// Returns the key whose directory has this name.
-fn key_of(share: &Share, name: &str) -> Result<Option<Key>, StoreError> {
+/// Adds the key whose directory has this name, if there is one.
+fn add_entry(share: &Share, name: &str, listed: &mut Listed) -> Result<(), StoreError> {
     if let Some(key) = parse_name(name, SUFFIX) {
-        return Ok(Some(key));
+        listed.keys.push(key);
+        return Ok(());
     }
     // The name of a long key has only its start.
-    let Found::Record { contents, .. } = read_named(share, name, None)? else { return Ok(None) };
-    let stored: Value = serde_json::from_str(&contents).unwrap_or_default();
-    Ok(stored["record"]["key"].as_str().and_then(|key| Key::parse(key).ok()))
+    let Some(shown) = listed_name(name, SUFFIX) else { return Ok(()) };
+    match read_named(share, name, None)? {
+        Found::Record { contents, .. } => {
+            let stored: Value = serde_json::from_str(&contents).unwrap_or_default();
+            if let Some(key) = stored["record"]["key"].as_str().and_then(|key| Key::parse(key).ok()) {
+                listed.keys.push(key);
+            } else {
+                let path = share.path.join(name);
+                let why = format!("'{}' is damaged; if no process holds its key, remove it", path.display());
+                listed.unusable.push((shown, why));
+            }
+        }
+        Found::Unusable(why) => listed.unusable.push((shown, why)),
+        Found::Nothing | Found::Known => {}
+    }
+    Ok(())
 }
 
 /// Reads the record of a key, unless it still has the `known` head.

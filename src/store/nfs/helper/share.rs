@@ -14,8 +14,9 @@ use nix::unistd::{AccessFlags, Uid, faccessat, geteuid, setfsgid, setfsuid};
 use rustix::fs::{CWD, StatxFlags, statx};
 
 use super::folder::{DIRECTORY, Folder};
+use super::key;
 use crate::model::Timestamp;
-use crate::store::directory::doctor::{Space, mount_of};
+use crate::store::directory::doctor::{Space, mount_of, unshared};
 use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER};
 use crate::store::directory::{FileSystem, MAPPED_USERS, Rights, create_directory, io_error, untrusted};
 use crate::store::nfs::protocol::Facts;
@@ -110,12 +111,16 @@ impl Share {
 
     pub(super) fn facts(&self) -> Result<Facts, StoreError> {
         let failed = |errno| failure("access", &self.path, errno);
+        let names = self.top.list().map_err(failed)?;
+        // Each name may cost a request to the server.
+        let checked = names.iter().filter(|name| name.ends_with(key::SUFFIX)).take(1000);
         Ok(Facts {
             file_system: FileSystem::of(fstatfs(&self.top.fd).map_err(failed)?.filesystem_type()),
             mount: mount_of(&self.top.fd),
             rights: self.top.rights,
             space: Space::of(&fstatvfs(&self.top.fd).map_err(failed)?),
-            lock_file: lock_file(&self.top.list().map_err(failed)?).cloned(),
+            lock_file: lock_file(&names).cloned(),
+            unshared: unshared(&self.top.fd, self.top.rights, checked.map(String::as_str)),
         })
     }
 }
