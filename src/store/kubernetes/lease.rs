@@ -40,8 +40,13 @@ impl Lease {
 
     /// Returns the key, or `None` if this is not the Lease that the store uses for it.
     pub(super) fn key(&self, address: &Address) -> Option<Key> {
-        let key = Key::parse(self.0["metadata"]["annotations"][KEY_ANNOTATION].as_str()?).ok()?;
-        (self.name()? == address.lease_name(&key)).then_some(key)
+        let annotation = |name| self.0["metadata"]["annotations"][name].as_str();
+        let if_own = |key: &str| Key::parse(key).ok().filter(|key| self.name() == Some(&address.lease_name(key)));
+        // A run needs only the record. So a list must not miss a Lease whose other annotation was changed.
+        annotation(KEY_ANNOTATION).and_then(if_own).or_else(|| {
+            let record: Value = serde_json::from_str(annotation(RECORD_ANNOTATION)?).ok()?;
+            if_own(record["key"].as_str()?)
+        })
     }
 
     /// Returns the record, or `None` if the Lease is missing. The Lease of another program is an error.

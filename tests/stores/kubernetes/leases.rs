@@ -39,6 +39,20 @@ fn keys_that_differ_in_case_or_punctuation_are_different_locks() {
 }
 
 #[test(ci(kubernetes))]
+fn a_job_stays_in_the_lists_if_a_user_removes_the_annotation_with_its_key() {
+    on_a_share(|store| {
+        store.run(&["run", "k", "--schedule", "@yearly", "--", "false"]).is(1, "", "");
+        let place = store.kubernetes();
+        let path = format!("{}/dlock.k", place.path());
+        let mut lease = place.api.must("GET", &path, &Value::Null);
+        lease["metadata"]["annotations"].as_object_mut().expect("it has some").remove("dlock/key");
+        place.api.must("PUT", &path, &lease);
+        let listed = store.run(&["jobs", "--json"]);
+        assert!(listed.stdout.contains("\"k\"") && listed.stderr.is_empty(), "{listed:#?}");
+    });
+}
+
+#[test(ci(kubernetes))]
 fn the_lease_of_another_program_is_left_alone() {
     on_a_share(|store| {
         let place = store.kubernetes();
