@@ -34,6 +34,9 @@ pub(in crate::store) enum ServerError {
 /// JetStream is not enabled, for the account or at all.
 const NO_JETSTREAM: [u32; 2] = [10039, 10076];
 
+/// There are not enough resources or storage. Other clients may free some.
+const JETSTREAM_FULL: [u32; 3] = [10002, 10023, 10047];
+
 /// An error reply of JetStream (nats-server, `errors.json`).
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -84,6 +87,15 @@ impl RequestError {
             Self::Server(ServerError::NoJetStream) => true,
             _ => false,
         }
+    }
+
+    /// Returns what `dlock prune` can do if JetStream is full, or `None` for another error.
+    ///
+    /// A server that does not report its time has to store a message for each read.
+    pub(super) fn prune_advice(&self, reports_time: bool) -> Option<&'static str> {
+        let Self::Server(ServerError::Refused(error)) = self.cause() else { return None };
+        let of_old_server = "a server before version 2.10 needs that room also to show or prune keys";
+        JETSTREAM_FULL.contains(&error.err_code).then_some(if reports_time { PRUNE_ADVICE } else { of_old_server })
     }
 }
 
@@ -220,11 +232,10 @@ fn api_error(error: &ApiError) -> Option<(ErrorKind, String)> {
         code if NO_JETSTREAM.contains(&code) => {
             (ErrorKind::Unfit, format!("it has no JetStream for this account: it says '{text}'"))
         }
-        // There are not enough resources or storage. Other clients may free some.
-        10002 | 10023 | 10047 => (
+        code if JETSTREAM_FULL.contains(&code) => (
             ErrorKind::Unreachable,
             format!(
-                "it says '{text}': its JetStream is full; raise its 'max_file_store' or the 'max_file' of the account, or delete streams; {PRUNE_ADVICE}"
+                "it says '{text}': its JetStream is full; raise its 'max_file_store' or the 'max_file' of the account, or delete streams"
             ),
         ),
         // There are too few servers for the replicas, or there is no cluster.

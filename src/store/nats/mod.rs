@@ -23,7 +23,7 @@ mod wire;
 
 use std::fmt;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 pub use self::address::Address as NatsAddress;
@@ -53,6 +53,8 @@ pub struct NatsBackend {
     servers: Mutex<Vec<KnownServer>>,
     /// The index of the server to try first. It moves on when a server fails.
     first_server: AtomicUsize,
+    /// Whether the server of the last connection reports its time.
+    reports_time: AtomicBool,
 }
 
 impl NatsBackend {
@@ -68,6 +70,7 @@ impl NatsBackend {
             credentials: CurrentCredentials::new(address.clone()),
             servers: Mutex::new(address.hosts.iter().cloned().map(KnownServer::in_url).collect()),
             first_server: AtomicUsize::new(0),
+            reports_time: AtomicBool::new(true),
         }
     }
 
@@ -124,7 +127,11 @@ impl Remote for NatsBackend {
         }
         // While a server reads its configuration again, its accounts have no JetStream for a moment.
         let may_pass = failure.lacks_jetstream() && self.client.clock.estimate().is_some();
-        let error = failure.into_store_error(&self.credentials.get().access);
+        let advice = failure.prune_advice(self.reports_time.load(Ordering::Relaxed));
+        let mut error = failure.into_store_error(&self.credentials.get().access);
+        if let Some(advice) = advice {
+            error.words = format!("{}; {advice}", error.words);
+        }
         if may_pass { StoreError { trouble: ErrorKind::Unreachable, ..error } } else { error }
     }
 
@@ -186,6 +193,7 @@ impl Server for NatsBackend {
         let credentials = self.credentials.get();
         let (access, tls) = (&credentials.access, &credentials.tls);
         let mut connection = Connection::open(&servers, first, access, tls, &|info| self.creation_check(info), until)?;
+        self.reports_time.store(connection.info.reports_time(), Ordering::Relaxed);
         self.finish_login(&mut connection, share_of_time(until, self.address.hosts.len()))
             .map_err(|failure| failure.at_server(&connection.server).unchanged())?;
         let mut servers = lock(&self.servers);

@@ -243,5 +243,13 @@ fn a_full_server_starts_no_commands_and_ends_running_ones_in_time() {
         store.await_end_of_tree();
         tree.is_gone();
         tree.dlock.finish().without_kill_warning().says(76, &["lost 'k': its lease of", full]);
+        // An error advises `dlock prune` only if that works.
+        let refused = store.run(&["run", "--store-timeout", "300ms", "new", "--", "true"]);
+        let pruned = store.run(&["prune", "--store-timeout", "2s", "*", "--unused-for", "1d", "--yes"]);
+        if refused.stderr.contains("'dlock prune' deletes") {
+            assert!(pruned.status.success(), "{pruned:#?}");
+        } else {
+            pruned.says(69, &[full, "before version 2.10 needs that room"]);
+        }
     });
 }
