@@ -59,7 +59,7 @@ fn a_record_that_is_created_late_gives_no_lower_token(store: &Store) {
 
 #[test(all(nats, etcd))]
 fn the_processes_of_an_owner_share_one_token_although_its_reply_is_late(store: &Store) {
-    let flags = Arc::new([(); 2].map(|()| AtomicBool::new(false)));
+    let flags = Arc::new([(); 3].map(|()| AtomicBool::new(false)));
     let shared = Arc::clone(&flags);
     let (behind, _relay) = relayed(store, move || {
         let of_requests = Arc::clone(&shared);
@@ -69,15 +69,20 @@ fn the_processes_of_an_owner_share_one_token_although_its_reply_is_late(store: &
             Verdict::Forward
         };
         let replies = move |_: &mut [u8]| {
-            let [has_written, is_back] = &*of_replies;
-            let is_lost = has_written.load(Ordering::SeqCst) && !is_back.load(Ordering::SeqCst);
-            if is_lost { Verdict::Close } else { Verdict::Forward }
+            let [has_written, is_back, is_stored] = &*of_replies;
+            if !has_written.load(Ordering::SeqCst) || is_back.load(Ordering::SeqCst) {
+                return Verdict::Forward;
+            }
+            // etcd would drop the request if its connection ended too early.
+            wait_for("the record", || is_stored.load(Ordering::SeqCst));
+            Verdict::Close
         };
         [Box::new(requests), Box::new(replies)]
     });
     let args = ["acquire", "-q", "--json", "--store-timeout", "60", "--owner", "me", "--ttl", "5m", "k"];
     let late = Running::start(&mut behind.dlock(&args));
     wait_for("the record", || store.keeps("k"));
+    flags[2].store(true, Ordering::SeqCst);
     let first = store.run(&args);
     // Only a token of this age is replaced.
     thread::sleep(Duration::from_secs(11));
