@@ -78,11 +78,13 @@ impl RequestLimits {
         (ttl / 5).min(interval / 5 * 6)
     }
 
-    /// Returns the limits of a renewal, which ends only when the command has to stop. The store may well take `latency`.
-    pub(super) fn of_renewal(ttl: Duration, latency: Duration) -> Self {
+    /// Returns the limits of a renewal, which ends only when the command has to stop.
+    ///
+    /// The store has taken `latency` for the last renewal, and at least `usual_latency` for each of the last two.
+    pub(super) fn of_renewal(ttl: Duration, latency: Duration, usual_latency: Duration) -> Self {
         let latency = latency * 9 / 8;
         // The hedges of a shorter lease follow each other closely enough.
-        let short_hedge = (ttl > LONGEST_SILENCE * 2).then_some(LONGEST_SILENCE.max(latency));
+        let short_hedge = (ttl > LONGEST_SILENCE * 2).then_some(LONGEST_SILENCE.max(usual_latency * 9 / 8));
         // Soon after the end, the guardian would stop the command, and blame dlock.
         let grace = Duration::ZERO;
         Self { latency, short_hedge, grace, is_urgent: false, ..Self::uniform(ttl, Duration::MAX) }

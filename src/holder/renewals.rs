@@ -98,7 +98,7 @@ impl Renewals {
             let (renewed, sent) = send_time::of(|| store.renew(&own_key, level, ttl, within));
             Ok((renewed?, Deadline::of_lease(sent, ttl)))
         };
-        let limits = RequestLimits::of_renewal(ttl, self.answered_after);
+        let limits = RequestLimits::of_renewal(ttl, self.answered_after, self.answered_after.min(self.durations[0]));
         match (Request { store, limits, deadline, renews: Some(key) }).send(try_once) {
             Ok(Reply { answer: (Renewed::Until(_), deadline), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];

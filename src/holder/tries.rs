@@ -23,7 +23,7 @@ pub(super) enum Role {
     Alone,
     /// It runs beside an open try.
     Hedge,
-    /// It runs beside a hedge, to find a store that has come back.
+    /// It runs beside a try that is not overdue yet, to find a store that has come back.
     ShortHedge,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Tries {
     due: Option<BootInstant>,
     /// When the first hedge was sent. Short hedges keep their interval from then on.
     first_hedge: Option<BootInstant>,
-    /// When a short hedge is due, while the request waits for a hedge to be overdue.
+    /// When a short hedge is due, while the request waits for a try to be overdue.
     short_due: Option<BootInstant>,
     failures: Option<Failures>,
 }
@@ -94,7 +94,7 @@ impl Tries {
         self.failures.take_if(|failures| is_hedge && failures.kind == ErrorKind::Contended);
         self.open += 1;
         let end = self.end(now).min(deadline);
-        self.short_due = if is_hedge { self.next_short_hedge(now, end.since(now)) } else { None };
+        self.short_due = self.next_short_hedge(now, end.since(now), is_hedge);
         if now < due {
             return Step::Send { until: self.short_due.unwrap_or(due).min(end), role: Role::ShortHedge };
         }
@@ -110,13 +110,13 @@ impl Tries {
     /// Returns when the next short hedge is due, if so much time is `left`. Returns `None` if the request has none.
     ///
     /// In the failover window, each one follows after half of the time that is left.
-    fn next_short_hedge(&mut self, now: BootInstant, left: Duration) -> Option<BootInstant> {
+    fn next_short_hedge(&mut self, now: BootInstant, left: Duration, is_hedge: bool) -> Option<BootInstant> {
         let interval = self.limits.short_hedge?;
         let window = self.limits.failover_window;
         if (window / 5..window).contains(&left) {
             return Some(now.after(left / 2));
         }
-        let mut time = *self.first_hedge.get_or_insert(now);
+        let mut time = if is_hedge { *self.first_hedge.get_or_insert(now) } else { now };
         while time <= now {
             time = time.after(interval);
         }
@@ -137,7 +137,7 @@ impl Tries {
         let left = self.end(now).min(deadline).since(now);
         let usual = MAX_BACKOFF.min(left / 2);
         let pause = match kind {
-            // A crowded server gets no further connection before the open try is overdue.
+            // A crowded server gets no further connection before the next hedge is due.
             ErrorKind::Crowded if self.has_open() => return,
             ErrorKind::Contended => backoff_time(MIN_TIMEOUT),
             ErrorKind::Unreachable => backoff_time(usual.min(self.limits.overdue)),
@@ -148,7 +148,7 @@ impl Tries {
             _ => self.pause_after_refusal(now, deadline, count + 1),
         };
         if role == Role::ShortHedge {
-            // Without a time for the next one, the hedge has failed, too, and its repetition is planned.
+            // Without a time for the next one, the other try has failed, too, and its repetition is planned.
             self.short_due = self.short_due.map(|_| now.after(pause));
         } else {
             self.due = Some(now.after(pause));

@@ -9,7 +9,7 @@ use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, Record, matches};
-use crate::store::{ErrorKind, Inspected, Reach, Store, StoreError};
+use crate::store::{Inspected, Reach, Store, StoreError};
 
 /// Parses the names and patterns of keys. A pattern follows the same rules as a key.
 pub(in crate::command) fn patterns(words: &[OsString]) -> Result<Vec<String>, ExitError> {
@@ -82,11 +82,7 @@ pub(in crate::command) fn change_all(
     selected: &Selected,
     change: impl Fn(&Key, Option<&KeyState>) -> Result<(), StoreError> + Sync,
 ) -> Result<(), StoreError> {
-    let results = change_each(settings, store, &selected.keys, &|key, state| match state {
-        // A list may not even know the whole key of such a record.
-        Err(error) if matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error.clone()),
-        _ => change(key, state.as_ref().ok()),
-    });
+    let results = change_each(settings, store, &selected.keys, &|key, state| change(key, state.as_ref().ok()));
     all(selected.unseen.clone().map(Err).into_iter().chain(results))
 }
 

@@ -186,6 +186,29 @@ fn a_holder_with_a_long_lease_finds_its_store_within_15_seconds_after_an_outage(
 }
 
 #[test]
+fn one_slow_renewal_does_not_delay_the_hedges_of_a_long_lease() {
+    with_each_ttl([300, 600], |mut cell| {
+        let due = cell.renewals.due();
+        cell.network.set_weather(Weather::Slow(cell.ttl / 8), due.after(Duration::from_secs(1)));
+        cell.renew(1).expect("the store is fast enough");
+        let until = BootInstant::now().max(cell.renewals.due()).after(Duration::from_secs(10));
+        cell.network.cut(Cut { from: BootInstant::now(), until });
+        cell.renew(1).is_ok() && BootInstant::now() < until.after(Duration::from_secs(6))
+    });
+}
+
+#[test]
+fn a_holder_with_a_long_lease_stops_to_hedge_on_a_store_that_stays_slow() {
+    with_each_ttl([120, 150, 300, 600], |mut cell| {
+        let is_tight = cell.kill_after > cell.ttl / 2;
+        cell.network.set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 }), NEVER);
+        let has_begun = cell.renew(3).is_ok();
+        let connections = cell.network.connections();
+        has_begun && cell.renew(10).is_ok() && (is_tight || cell.network.connections() == connections)
+    });
+}
+
+#[test]
 fn a_holder_with_a_long_lease_goes_on_if_its_store_is_slow_after_an_outage() {
     for weather in [Weather::Queue, Weather::Slow] {
         with_each_ttl([300, 600], move |mut cell| {
