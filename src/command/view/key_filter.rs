@@ -137,6 +137,7 @@ impl KeyFilter {
             self.add_pauses(&mut records, || reader.inspect_pauses())?;
             records.into_iter().for_each(&mut *visit);
         }
+        gaps.unreadable.extend(scan.unnamed.drain(..).map(|(key, error)| (key, error.kind())));
         self.add_pauses(&mut of_names, || pauses)?;
         of_names.into_iter().for_each(visit);
         Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.reach < Reach::Jobs, ..gaps })

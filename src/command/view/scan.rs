@@ -3,6 +3,7 @@
 use std::time::Duration;
 use std::vec;
 
+use crate::codes::log_warn_if_new;
 use crate::config::settings::Settings;
 use crate::holder;
 use crate::model::Key;
@@ -99,6 +100,8 @@ pub(in crate::command) struct Scan<'a> {
     pub(in crate::command) reach: Reach,
     /// The error of a part of the store that did not answer, whose keys are missing.
     pub(in crate::command) unseen: Option<StoreError>,
+    /// See [`Page::unnamed`]. Each of them may be a wanted key.
+    pub(in crate::command) unnamed: Vec<(Key, StoreError)>,
 }
 
 enum Stage {
@@ -109,7 +112,7 @@ enum Stage {
 impl<'a> Scan<'a> {
     pub(in crate::command) fn new(reader: Reader<'a>, reach: Reach, is_wanted: &'a dyn Fn(&Key) -> bool) -> Self {
         let stage = Stage::Listing { asked: reach, from: None, keys: Vec::new() };
-        Self { reader, is_wanted, stage, progress: Progress::start(), reach, unseen: None }
+        Self { reader, is_wanted, stage, progress: Progress::start(), reach, unseen: None, unnamed: Vec::new() }
     }
 
     /// Returns the number of keys that have yet to be read, or `None` before the end of the list.
@@ -127,6 +130,10 @@ impl<'a> Scan<'a> {
                 self.progress.advance(page.keys.len() + page.records.len() + page.skipped, None);
                 self.reach = page.reach;
                 self.unseen = page.unseen.pop().or(self.unseen.take());
+                for (_, error) in &page.unnamed {
+                    log_warn_if_new!(UnreadableRecord, "{error}");
+                }
+                self.unnamed.append(&mut page.unnamed);
                 keys.extend(page.keys.into_iter().filter(self.is_wanted));
                 *from = page.next;
                 if from.is_none() {

@@ -76,6 +76,8 @@ pub struct Page {
     /// The keys that came without their records.
     pub(crate) keys: Vec<Key>,
     pub(crate) records: Vec<(Key, Inspected)>,
+    /// The records that cannot be read, and whose keys are too long for the names of their files. Each has a shortened key.
+    pub(crate) unnamed: Vec<(Key, StoreError)>,
     /// The number of further keys that the server has looked at and left out.
     pub(crate) skipped: usize,
     /// The errors of the parts of the store that did not answer.
@@ -89,7 +91,7 @@ pub struct Page {
 impl Page {
     /// Returns a page of a list that has all keys.
     pub(in crate::store) const fn new(keys: Vec<Key>, next: Option<String>) -> Self {
-        Self { keys, records: Vec::new(), skipped: 0, unseen: Vec::new(), reach: Reach::All, next }
+        Self { keys, records: Vec::new(), unnamed: Vec::new(), skipped: 0, unseen: Vec::new(), reach: Reach::All, next }
     }
 }
 

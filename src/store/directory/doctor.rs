@@ -92,35 +92,52 @@ pub(in crate::store) fn check_rights(rights: Rights, diagnosis: &mut Diagnosis) 
     }
 }
 
-/// Returns the `names` in a shared directory that its group cannot use, in sorted order.
-pub(in crate::store) fn unshared<'a>(
-    fd: &OwnedFd,
-    rights: Rights,
-    names: impl Iterator<Item = &'a str>,
-) -> Vec<String> {
-    let Some(group) = rights.group else { return Vec::new() };
-    let is_unshared = |name: &&str| {
-        // The entry has just been deleted, or another check reports the error.
-        let Ok(stat) = fstatat(fd, *name, AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
-        let needed = if stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFDIR.bits() { 0o070 } else { 0o060 };
-        stat.st_gid != group || stat.st_mode & needed != needed
-    };
-    let mut names: Vec<String> = names.filter(is_unshared).map(str::to_owned).collect();
-    names.sort();
-    names
+/// What a store makes for each key.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct KeyEntry {
+    kind: SFlag,
+    /// The rights that a group needs, as bits and for chmod(1).
+    bits: u32,
+    words: &'static str,
 }
 
-/// Warns of the entries that are [`unshared`]. They are usually older than the change of the directory's group.
-pub(in crate::store) fn check_sharing(rights: Rights, unshared: &[String], diagnosis: &mut Diagnosis) {
-    let Some(group) = rights.group.filter(|_| !unshared.is_empty()) else { return };
-    let (named, others) = unshared.split_at(unshared.len().min(MAX_NAMED));
-    let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-    diagnosis.findings.push(Finding::warning(
-        FindingId::UnusableKeyFiles,
-        format!("the group of the directory cannot use '{}'{others}", named.join("', '")),
-        "its other members cannot acquire these keys, or see whether their jobs are overdue",
-        format!("run 'chgrp -R {group} DIR' and 'chmod -R g+rwX DIR' as root"),
-    ));
+impl KeyEntry {
+    pub(in crate::store) const FILE: Self = Self { kind: SFlag::S_IFREG, bits: 0o060, words: "g+rw" };
+    /// Without setgid, each new file in it would get the group of its writer.
+    #[cfg(feature = "nfs")]
+    pub(in crate::store) const DIRECTORY: Self = Self { kind: SFlag::S_IFDIR, bits: 0o2070, words: "g+rwXs" };
+
+    /// Returns the `names` of such entries in a shared directory that its group cannot use, in sorted order.
+    pub(in crate::store) fn unshared<'a>(
+        self,
+        fd: &OwnedFd,
+        rights: Rights,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Vec<String> {
+        let Some(group) = rights.group else { return Vec::new() };
+        let is_unshared = |name: &&str| {
+            // The entry has just been deleted, or another check reports the error.
+            let Ok(stat) = fstatat(fd, *name, AtFlags::AT_SYMLINK_NOFOLLOW) else { return false };
+            let is_such = stat.st_mode & SFlag::S_IFMT.bits() == self.kind.bits();
+            is_such && (stat.st_gid != group || stat.st_mode & self.bits != self.bits)
+        };
+        let mut names: Vec<String> = names.filter(is_unshared).map(str::to_owned).collect();
+        names.sort();
+        names
+    }
+
+    /// Warns of the entries that are [`Self::unshared`]. They are usually older than the change of the directory's group.
+    pub(in crate::store) fn check_sharing(self, rights: Rights, unshared: &[String], diagnosis: &mut Diagnosis) {
+        let Some(group) = rights.group.filter(|_| !unshared.is_empty()) else { return };
+        let (named, others) = unshared.split_at(unshared.len().min(MAX_NAMED));
+        let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        diagnosis.findings.push(Finding::warning(
+            FindingId::UnusableKeyFiles,
+            format!("the group of the directory cannot use '{}'{others}", named.join("', '")),
+            "its other members cannot acquire these keys, or see whether their jobs are overdue",
+            format!("run 'chgrp -R {group} DIR' and 'chmod -R {} DIR' as root", self.words),
+        ));
+    }
 }
 
 fn user_name(uid: u32) -> String {

@@ -14,9 +14,7 @@ use crate::codes::FindingId;
 use crate::process::read_proc;
 use crate::store::StoreError;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::directory::doctor::{
-    Space, check_file_system, check_rights, check_sharing, check_space, mount_of, unshared,
-};
+use crate::store::directory::doctor::{KeyEntry, Space, check_file_system, check_rights, check_space, mount_of};
 use crate::store::directory::{FileSystem, io_error};
 use crate::sys;
 
@@ -120,8 +118,8 @@ fn check_access(directory: &Directory, fd: &OwnedFd, diagnosis: &mut Diagnosis) 
     }
     let names = directory.file_names()?;
     let names = names.iter().filter_map(|name| name.to_str());
-    let unshared = unshared(fd, directory.rights, names.clone());
-    check_sharing(directory.rights, &unshared, diagnosis);
+    let unshared = KeyEntry::FILE.unshared(fd, directory.rights, names.clone());
+    KeyEntry::FILE.check_sharing(directory.rights, &unshared, diagnosis);
     let mut errors = Vec::new();
     for name in names.filter(|name| unshared.binary_search_by(|known| known.as_str().cmp(name)).is_err()) {
         let path = directory.path().join(name);

@@ -1,5 +1,8 @@
 //! Lists the keys of a directory. It leaves out a file only if that is known to be no record.
 
+use std::io;
+use std::path::Path;
+
 use super::directory::Directory;
 use super::format::{self, Content};
 use super::snapshot::MAX_READS;
@@ -30,14 +33,22 @@ pub(super) fn all(directory: &Directory) -> Result<Page, StoreError> {
             Ok(Entry::Foreign) => {
                 log_warn_if_new!(ForeignEntry, "'{}' is not a dlock record; dlock ignores it", path().display());
             }
-            // Scripts use `mkdir NAME.lock` as a lock.
-            Err(error) => match directory.listed_name(name).filter(|_| !path().is_dir()) {
-                Some(key) => page.records.push((key, Err(error))),
-                None => log_warn_if_new!(UnreadableRecord, "{error}"),
+            Err(error) => match (directory.parse_name(name), directory.listed_name(name)) {
+                (Some(key), _) if may_have_data(&path()) => page.records.push((key, Err(error))),
+                (_, Some(shortened)) if may_have_data(&path()) => page.unnamed.push((shortened, error)),
+                _ => log_warn_if_new!(UnreadableRecord, "{error}"),
             },
         }
     }
     Ok(page)
+}
+
+/// Returns whether an entry may hide a record. The locks of other programs are often empty files, directories or broken links.
+fn may_have_data(path: &Path) -> bool {
+    match path.metadata() {
+        Ok(found) => found.is_file() && found.len() > 0,
+        Err(error) => error.kind() != io::ErrorKind::NotFound,
+    }
 }
 
 fn entry(directory: &Directory, name: &str) -> Result<Entry, StoreError> {

@@ -272,8 +272,9 @@ impl RecordBackend for FileBackend {
     }
 
     fn keys(&self, _: Scope) -> Result<Vec<Key>, StoreError> {
-        let super::Page { mut keys, records, .. } = list::all(&self.directory)?;
-        for error in records.into_iter().filter_map(|(_, record)| record.err()) {
+        let super::Page { mut keys, records, unnamed, .. } = list::all(&self.directory)?;
+        let errors = records.into_iter().filter_map(|(_, record)| record.err());
+        for error in errors.chain(unnamed.into_iter().map(|(_, error)| error)) {
             log_warn_if_new!(UnreadableRecord, "{error}");
         }
         keys.sort();

@@ -7,7 +7,7 @@ use super::NfsAddress;
 use super::protocol::Facts;
 use crate::codes::FindingId;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::directory::doctor::{check_file_system, check_rights, check_sharing, check_space};
+use crate::store::directory::doctor::{KeyEntry, check_file_system, check_rights, check_space};
 
 /// The setting by which newer Linux clients ask for delegations of directories.
 const DIRECTORY_DELEGATIONS: &str = "/sys/module/nfsv4/parameters/directory_delegations";
@@ -27,7 +27,7 @@ pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -
         check_delegations(options, &mut diagnosis);
     }
     check_rights(facts.rights, &mut diagnosis);
-    check_sharing(facts.rights, &facts.unshared, &mut diagnosis);
+    KeyEntry::DIRECTORY.check_sharing(facts.rights, &facts.unshared, &mut diagnosis);
     check_space(facts.space, &mut diagnosis);
     if let Some(name) = &facts.lock_file {
         diagnosis.findings.push(Finding::warning(

@@ -101,8 +101,8 @@ impl Remote for NfsBackend {
         let until = self.until();
         let Listed { keys, unusable, next } =
             self.with_connection(until, |connection| connection.ask(&request, until))?;
-        let records = unusable.into_iter().map(|(key, why)| (key, Err(self.error(RequestError::Invalid(why)))));
-        Ok(Page { records: records.collect(), ..Page::new(keys, next.map(|next| next.to_string())) })
+        let unnamed = unusable.into_iter().map(|(key, why)| (key, self.error(RequestError::Invalid(why))));
+        Ok(Page { unnamed: unnamed.collect(), ..Page::new(keys, next.map(|next| next.to_string())) })
     }
 
     fn ask_clock(&self) -> Result<Timestamp, RequestError> {

@@ -106,7 +106,8 @@ fn a_list_reports_each_file_that_may_hide_a_job() {
     store.run(&["run", &"é".repeat(100), "--schedule", "@yearly", "--", "true"]).is(0, "", "");
     let mut files = fs::read_dir(store.path("locks")).expect("a directory").map(|entry| entry.expect("a file").path());
     let long = files.find(|path| path.to_string_lossy().contains("%C3%A9")).expect("the file of the job");
-    fs::create_dir(store.path("locks/of-a-script.lock")).expect("a directory");
+    fs::create_dir(store.key_file("mkdir")).expect("a directory");
+    symlink("4711", store.key_file("ln")).expect("a link");
     store.run(&["overdue", "-q"]).is(0, "", "");
     symlink(&long, store.key_file("moved")).expect("a link");
     store.run(&["overdue", "-q"]).says(73, &["jobs may be missing"]);

@@ -297,7 +297,7 @@ fn a_member_of_the_group_learns_of_the_jobs_whose_files_it_cannot_read() {
     if !is_root() {
         return;
     }
-    for key in ["backup".into(), "é".repeat(100)] {
+    for key in ["backup".into(), "é".repeat(90) + "backup"] {
         let store = Store::new();
         store.run(&["run", &key, "--schedule", "@yearly", "--", "true"]).is(0, "", "");
         let locks = store.path("locks");
@@ -305,7 +305,9 @@ fn a_member_of_the_group_learns_of_the_jobs_whose_files_it_cannot_read() {
         set_mode(&locks, 0o2770);
         let as_bob = |args: &[&str]| as_user(&store, BOB, TEAM, args);
         as_bob(&["overdue", "-q"]).says(73, &["jobs may be missing"]);
-        as_bob(&["pause", "-q", "*", "--for", "1h"]).says(73, &["permission denied"]);
+        as_bob(&["run", "own-backup", "--schedule", "@yearly", "--", "true"]).is(0, "", "");
+        as_bob(&["overdue", "-q", "*backup"]).says(73, &["jobs may be missing"]);
+        assert!(as_bob(&["pause", "*", "--for", "1h"]).stderr.contains("permission denied"));
         let start = if key == "backup" { "backup.lock'" } else { "%C3%A9" };
         for report in [store.run(&["doctor", "--json"]), as_bob(&["doctor", "--json"])] {
             assert_eq!(report.status.code(), Some(1));
@@ -313,7 +315,7 @@ fn a_member_of_the_group_learns_of_the_jobs_whose_files_it_cannot_read() {
             assert!(report.stdout.contains(&format!("the group of the directory cannot use '{start}")), "{report:#?}");
         }
         finish(command("chgrp").args(["-R", &TEAM.to_string()]).arg(&locks)).is(0, "", "");
-        finish(command("chmod").args(["-R", "g+rwX"]).arg(&locks)).is(0, "", "");
+        finish(command("chmod").args(["-R", "g+rw"]).arg(&locks)).is(0, "", "");
         as_bob(&["overdue", "-q"]).is(0, "", "");
         assert!(!store.run(&["doctor", "--json"]).stdout.contains("unusable-key-files"));
     }

@@ -128,8 +128,10 @@ fn doctor_names_the_keys_that_the_group_cannot_use() {
     with_nfs(&store, &RUN).is(0, "", "");
     let is_named = || with_nfs(&store, &["doctor", "--json"]).stdout.contains("cannot use 'k.key'");
     assert!(!is_named());
-    set_mode(&store.path("locks/k.key"), 0o2760);
-    assert!(is_named());
+    for mode in [0o2760, 0o770] {
+        set_mode(&store.path("locks/k.key"), mode);
+        assert!(is_named());
+    }
 }
 
 #[test(ci(nfs))]

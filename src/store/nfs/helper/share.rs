@@ -16,7 +16,7 @@ use rustix::fs::{CWD, StatxFlags, statx};
 use super::folder::{DIRECTORY, Folder};
 use super::key;
 use crate::model::Timestamp;
-use crate::store::directory::doctor::{Space, mount_of, unshared};
+use crate::store::directory::doctor::{KeyEntry, Space, mount_of};
 use crate::store::directory::names::{LOCK_SUFFIX, NFS_MARKER};
 use crate::store::directory::{FileSystem, MAPPED_USERS, Rights, create_directory, io_error, untrusted};
 use crate::store::nfs::protocol::Facts;
@@ -120,7 +120,7 @@ impl Share {
             rights: self.top.rights,
             space: Space::of(&fstatvfs(&self.top.fd).map_err(failed)?),
             lock_file: lock_file(&names).cloned(),
-            unshared: unshared(&self.top.fd, self.top.rights, checked.map(String::as_str)),
+            unshared: KeyEntry::DIRECTORY.unshared(&self.top.fd, self.top.rights, checked.map(String::as_str)),
         })
     }
 }
