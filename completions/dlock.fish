@@ -246,7 +246,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand prune" -l store-timeout -d '
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l build-numbers -d 'Also delete locks with a build number; an old build can then get them again'
-complete -c dlock -n "__fish_dlock_using_subcommand prune" -l successes -d 'Also delete locks with a success in the last 30 days, unless they were used with --once-per'
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -l successes -d 'Also delete locks with a success in the last 30 days, unless a recent run had --once-per'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l dry-run -d 'Delete nothing; list the locks that would be deleted'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l yes -d 'Do not ask for confirmation'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l json -d 'Print JSON'

@@ -329,7 +329,7 @@ pub(crate) struct Prune {
     /// Also delete locks with a build number; an old build can then get them again
     #[arg(long)]
     pub(crate) build_numbers: bool,
-    /// Also delete locks with a success in the last 30 days, unless they were used with --once-per
+    /// Also delete locks with a success in the last 30 days, unless a recent run had --once-per
     #[arg(long)]
     pub(crate) successes: bool,
     /// Delete nothing; list the locks that would be deleted

@@ -1,5 +1,6 @@
 //! `dlock forget`: removes the successes, the schedule, the build number and the history of free keys.
 
+use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::ops::Range;
 
@@ -32,8 +33,8 @@ struct Forgetting<'a> {
 /// Removes the past of each key that is not held.
 pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let mut keys = forget.keys.iter().map(|key| config::key(key)).collect::<Result<Vec<Key>, _>>()?;
-    keys.sort_unstable();
-    keys.dedup();
+    let mut seen = BTreeSet::new();
+    keys.retain(|key| seen.insert(key.clone()));
     if !forget.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to forget without confirmation"));
     }

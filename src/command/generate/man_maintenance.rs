@@ -84,8 +84,8 @@ pub(super) const FORGET: Page = Page {
          its job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
          guard remembers stay. It asks for confirmation unless --yes is given. It warns if the job will not run again, \
          because its --start-within is over.",
-        "A KEY is never a pattern. If one lock is held or has nothing to remove, dlock still forgets the others. It stops \
-         at an error of the store.",
+        "A KEY is never a pattern. If one lock is held or has nothing to remove, dlock still forgets the others. After an \
+         error of the store, it leaves out the remaining keys.",
     ],
     exit: &[
         ("0", "the data of all locks was removed"),

@@ -49,7 +49,7 @@ impl Reason {
             Self::OncePer => "with a success that --once-per may need; 'dlock forget' removes a success",
             Self::Success => "with a success in the last 30 days; --successes deletes such keys",
             Self::BuildNumber => "with a build number; --build-numbers deletes such keys",
-            Self::Unreadable => "with a record that cannot be read; 'dlock status KEY' says what to do",
+            Self::Unreadable => "with a record that cannot be read; see the warnings, and 'dlock doctor'",
         };
         words.into()
     }

@@ -94,7 +94,7 @@ impl RequestError {
     /// A server that does not report its time has to store a message for each read.
     pub(super) fn prune_advice(&self, reports_time: bool) -> Option<&'static str> {
         let Self::Server(ServerError::Refused(error)) = self.cause() else { return None };
-        let of_old_server = "a server before version 2.10 needs that room also to show or prune keys";
+        let of_old_server = "before version 2.10, a full server also refuses 'dlock status' and 'dlock prune'";
         JETSTREAM_FULL.contains(&error.err_code).then_some(if reports_time { PRUNE_ADVICE } else { of_old_server })
     }
 }

@@ -249,7 +249,7 @@ fn a_full_server_starts_no_commands_and_ends_running_ones_in_time() {
         if refused.stderr.contains("'dlock prune' deletes") {
             assert!(pruned.status.success(), "{pruned:#?}");
         } else {
-            pruned.says(69, &[full, "before version 2.10 needs that room"]);
+            pruned.says(69, &[full, "a full server also refuses"]);
         }
     });
 }
