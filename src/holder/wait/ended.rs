@@ -88,7 +88,11 @@ impl<F> Ended<F> {
                 let seen = match (released, last_read) {
                     (Err(error), _) if !error.is_temporary() => Err(error),
                     (_, Some(seen)) if is_slow => Ok(seen),
-                    (released, _) => released.and_then(|_| limit.in_spare_time(|| TakenKey::read(&*store, key))),
+                    (released, earlier) => {
+                        let read = released.and_then(|_| limit.in_spare_time(|| TakenKey::read(&*store, key)));
+                        // One quick answer does not show that the store has become fast.
+                        read.or_else(|error| earlier.filter(|_| error.is_temporary()).ok_or(error))
+                    }
                 };
                 match seen {
                     Ok(seen) => {
