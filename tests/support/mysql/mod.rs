@@ -87,13 +87,14 @@ fn template() -> &'static Path {
         let dir = new_dir();
         let data = dir.join("data");
         let place = format!("--datadir={}", data.display());
+        let own = format!("--tmpdir={}", dir.display());
         if is_mariadb() {
             let usual = ["--no-defaults", "--auth-root-authentication-method=normal", "--skip-test-db"];
-            run_as_server(&find("mariadb-install-db"), &[&usual[..], &[&place]].concat());
+            run_as_server(&find("mariadb-install-db"), &[&usual[..], &[&place, &own]].concat());
         } else {
             run_as_server(
                 &find(&program()),
-                &["--no-defaults", "--initialize-insecure", "--secure-file-priv=", &place],
+                &["--no-defaults", "--initialize-insecure", "--secure-file-priv=", &place, &own],
             );
         }
         std::mem::forget(start_janitor(&dir));
@@ -127,6 +128,8 @@ impl Server {
         }
         all.extend([
             format!("--datadir={}", path("data")),
+            // A server that starts deletes the temporary tables of all other servers in this directory.
+            format!("--tmpdir={}", dir.display()),
             format!("--socket={}", path("socket")),
             format!("--pid-file={}", path("server.pid")),
             format!("--init-file={}", path("init.sql")),
