@@ -26,6 +26,8 @@ fn prune(store: &Store, pattern: &str, options: &[&str]) -> Done {
 fn await_unused(store: &Store, key: &str) {
     let is_listed = || prune(store, key, &["--dry-run", "--build-numbers", "-q"]).stdout == format!("{key}\n");
     crate::support::wait_for("an unused key", is_listed);
+    // Each process estimates such a clock by itself, and the next one may get an earlier time.
+    std::thread::sleep(store.grain());
 }
 
 /// Gives the user of the tests the right to delete, where it has only those of `dlock setup --print`.
