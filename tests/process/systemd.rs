@@ -94,7 +94,7 @@ impl Systemd {
     /// Installs the manual's unit for `dlock cron` with these jobs, and a network that notes when it goes down.
     fn install_cron(&self, jobs: &str) {
         let unit =
-            blocks_in(&page("crontab"), "text").into_iter().find(|it| it.contains("[Unit]")).expect("it is there");
+            blocks_in(&page("dlock-cron"), "text").into_iter().find(|it| it.contains("[Unit]")).expect("it is there");
         // The default dependencies would start the services of this machine.
         let own = "[Unit]\nDefaultDependencies=no\n";
         let unit = unit.replace("[Unit]\n", own).replace("User=app", "User=root").replace("=~", &format!("={PLACE}"));
