@@ -252,7 +252,7 @@ fn a_cron_job_of_the_manual_runs_and_its_alarm_names_a_missing_job() {
         return;
     }
     let store = Store::new();
-    let blocks = crate::project::manual::blocks_in(&crate::project::manual::page("schedule"), "crontab");
+    let blocks = crate::project::manual::blocks_in(&crate::project::manual::page("system-cron"), "crontab");
     let lines = blocks.iter().find(|block| block.contains("--schedule")).expect("a crontab for many hosts").lines();
     let commands: Vec<_> = lines.filter_map(|line| line.splitn(6, ' ').nth(5)).collect();
     let [job, alarm] = commands[..] else { panic!("{commands:?}") };

@@ -176,7 +176,7 @@ fn the_line_of_the_manual_runs_each_night_once() {
     if !has_zones() {
         return;
     }
-    let page = crate::project::manual::page("schedule");
+    let page = crate::project::manual::page("system-cron");
     let line = page.lines().find_map(|line| line.strip_prefix("*/10 * * * * ")?.split_once(" -c "));
     let (line, _) = line.expect("the page has a line for many hosts");
     let nights: Vec<Timestamp> = (1..=5).map(|day| in_berlin(date(2025, 6, day).at(3, 0, 0, 0))).collect();

@@ -139,17 +139,17 @@ fn the_guide_shows_what_its_commands_print() {
 }
 
 #[test(quick, calm)]
-fn the_page_on_schedules_shows_what_its_commands_print() {
+fn the_page_on_lines_for_cron_shows_what_its_commands_print() {
     if !has_zones() {
         return;
     }
     let hosts = Hosts::new();
-    let mut page = Transcript::of("schedule", hosts.at("03-27 03:00"));
+    let mut page = Transcript::of("system-cron", hosts.at("03-27 03:00"));
     page.types("nightly", 0);
     page.types("nightly", 75);
-    page.types("--dry-run", 0);
     page.types("false", 1);
     page.types("billed", 75);
+    page.types("--dry-run", 0);
     page.types("overdue", 1);
     page.types("--catch-up", 0);
     hosts.run("web1", "dlock overdue billing").is(0, "", "");
