@@ -1,7 +1,5 @@
 //! `dlock history --timeline` and the last line of `dlock status`, for nights that real runs play on a clock which jumps.
 
-use std::fs;
-
 use nix::sys::signal::Signal;
 
 use crate::project::manual::{blocks_in, page};
@@ -41,12 +39,12 @@ fn play(night: &Night) -> Running {
 }
 
 #[test(calm)]
-fn the_readme_shows_the_timeline_of_a_night() {
+fn the_manual_shows_the_timeline_of_a_night() {
     let night = Night::new();
     let _running = play(&night);
     let timeline = night.timeline(" --since 11h");
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).expect("it is there");
-    assert!(blocks_in(&readme, "text").iter().any(|block| block.trim_end() == timeline.trim_end()), "\n{timeline}");
+    let blocks = blocks_in(&page("monitoring"), "text");
+    assert!(blocks.iter().any(|block| block.trim_end() == timeline.trim_end()), "\n{timeline}");
     // The manual explains each symbol.
     let legend = timeline.split("\n\n").nth(1).expect("a legend");
     for entry in legend.lines().filter(|line| !line.starts_with("From")).flat_map(|line| line.split("   ")) {

@@ -54,8 +54,6 @@ fn the_manual_shows_the_table_of_a_morning() {
     let _running = night.at("03-17 07:30").start("web2", report);
     let table = night.at_second("03-17 07:58:30").run("admin", "jobs").stdout;
     assert!(blocks_in(&page("monitoring"), "text").iter().any(|block| block.contains(&table)), "\n{table}");
-    let (rows, _legend) = table.split_once("\n\n").expect("a legend");
-    assert!(include_str!("../../../README.md").contains(rows), "\n{rows}");
 }
 
 #[test]

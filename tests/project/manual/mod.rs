@@ -1,7 +1,7 @@
 //! Executes the examples in README.md and in the manual, and checks their links and tables.
 
+mod conversion;
 mod hosts;
-mod readme;
 mod recipes;
 mod transcripts;
 
@@ -23,7 +23,7 @@ fn root(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// Returns the text of a page, such as `cron`.
+/// Returns the text of a page, such as `guide`.
 pub(crate) fn page(name: &str) -> String {
     fs::read_to_string(root(&format!("man/{name}.md"))).expect("the page is there")
 }
@@ -85,8 +85,8 @@ pub(crate) fn run(store: &Store, script: &str) -> crate::support::Done {
 #[test]
 fn the_shell_examples_succeed() {
     for Page { path, text } in pages() {
-        for block in blocks_in(&text, "sh").iter().filter(|block| !block.contains("jq ") || has("jq")) {
-            let done = run(&Store::new(), block);
+        for block in blocks_in(&text, "sh") {
+            let done = run(&Store::new(), &block);
             assert!(done.status.success(), "{path}:\n{block}\n{done:#?}");
         }
     }
@@ -104,37 +104,6 @@ fn the_steps_of_a_bash_function_run_under_the_lock() {
     let done = run(&store, "bash script");
     assert!(done.stdout.starts_with("step one of 20") && done.stdout.ends_with("\nreport\n"), "{done:#?}");
     done.is(0, &done.stdout, "");
-}
-
-#[test]
-fn the_report_script_prints_only_failures() {
-    let blocks = blocks_in(&page("monitoring"), "sh");
-    let block = blocks.iter().find(|block| block.contains("--report")).expect("there is one");
-    if !has("jq") {
-        return;
-    }
-    let store = Store::new();
-    run(&store, block).is(0, "ran\n", "");
-    let holder = store.hold("nightly-report");
-    let again = format!("TMPDIR={} ./nightly", store.dir.path().display());
-    run(&store, &again).is(0, "", "");
-    holder.finish().is(0, "", "");
-    let job = |script: &str| {
-        let path = store.path("bin/failing");
-        fs::create_dir_all(&path).expect("a folder");
-        fs::write(path.join("nightly-report"), format!("#!/bin/sh\n{script}\n")).expect("a job");
-        finish(command("chmod").arg("+x").arg(path.join("nightly-report"))).is(0, "", "");
-        run(&store, &format!("PATH={}:$PATH {again}", path.display())).stdout
-    };
-    assert_eq!(job("exit 3"), "nightly-report: ran 3 \n");
-    assert_eq!(job("kill -9 $$"), "nightly-report: ran null \n");
-    let lost = job(&format!("rm '{}'; exec sleep 60", store.key_file("nightly-report").display()));
-    assert!(lost.starts_with("nightly-report: lost 76 lost 'nightly-report': "), "{lost}");
-    // The parent of the job is the guardian, and the parent of the guardian is dlock.
-    let killed = job("read -r _ _ _ dlock _ </proc/$PPID/stat; kill -9 $dlock; exec sleep 60");
-    assert_eq!(killed, "nightly-report: no report, exit 137\n");
-    let files = fs::read_dir(store.dir.path()).expect("it can be listed").count();
-    assert_eq!(files, 3, "locks, bin and the script");
 }
 
 /// Returns whether a crontab is for `dlock cron`, and not for cron.
@@ -177,7 +146,7 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
         return;
     }
     let jobs: Vec<String> = pages().iter().flat_map(|page| crontab_jobs(&page.text)).collect();
-    assert_eq!(jobs.len(), 8);
+    assert_eq!(jobs.len(), 5);
     // The test runs at any time of the day, and the job must not become due meanwhile.
     let hour = jiff::tz::TimeZone::UTC.to_datetime(jiff::Timestamp::now()).hour();
     let schedule = format!("--schedule '0 {} * * *'", (hour + 12) % 24);
@@ -186,12 +155,7 @@ fn the_crontab_lines_run_if_the_key_is_free_and_are_silent_if_it_is_busy() {
         let job = job.replace("--schedule '0 3 * * *'", &schedule);
         let job = &job.replace("--start-within 3h", "--start-within 26h").replace(" >/srv/report.txt", "");
         run(&store, job).is(0, "ran\n", "");
-        // These wait for their turn.
-        if job.contains(" -w ") {
-            continue;
-        }
-        let key = if job.contains("nightly") { "nightly" } else { "fetch" };
-        let _holder = (!job.contains("--min-hold")).then(|| store.hold(key));
+        let _holder = store.hold("nightly");
         run(&store, job).is(0, "", "");
     }
 }
