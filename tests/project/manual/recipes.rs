@@ -151,8 +151,8 @@ fn two_ci_systems_deploy_no_older_commit_even_from_a_shallow_clone() {
 #[test]
 fn a_converted_job_runs_next_in_the_following_night() {
     let hosts = Hosts::new();
-    let page = page("schedule");
-    let (_, section) = page.split_once("\n## Convert").expect("the section is there");
+    let page = page("system-cron");
+    let (_, section) = page.split_once("\n### Install the line").expect("the section is there");
     let line = &crontab_jobs(section)[0];
     hosts.at("03-01 14:00").run("web1", &blocks_in(section, "sh")[0]).is(0, "", "");
     assert_eq!(hosts.cron(&["03-01 14:10", "03-02 02:50"], line), "");
@@ -184,7 +184,7 @@ fn a_restored_directory_repeats_no_job() {
     // By the clock of these hosts, the files are from the future.
     hosts.run("web1", &format!("{} --touch", step("tar -x"))).is(0, "", "");
     assert!(hosts.run("web1", "dlock history nightly").stdout.contains("2026-03-01 03:00"));
-    hosts.run("web1", step("--catch-up")).is(0, "", "");
+    hosts.run("web1", step("dlock dismiss")).is(0, "", "");
     hosts.run("web1", "dlock resume -q nightly").is(0, "", "");
     assert_eq!(hosts.cron(&LATER, JOB), "");
     assert_eq!(hosts.cron(&["03-03 03:00"], JOB), "ready\n");
