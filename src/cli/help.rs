@@ -20,6 +20,7 @@ Examples:
   dlock run backup -- ./backup       Wait for the lock 'backup', then run
   dlock run -n backup -- ./backup    Skip the run if the lock is held
   dlock history backup               See how the last runs ended
+  dlock cron app.crontab             Run the scheduled jobs of a file
   dlock run --help                   See the options of a verb";
 
 /// The end of `dlock run --help`.
@@ -36,32 +37,30 @@ Examples:
   Run that job by hand after a failure:
     dlock run --catch-up report -- report
 
-To run a whole crontab on many hosts, see 'dlock cron --help'.";
+For scheduled jobs, prefer 'dlock cron': see 'dlock cron --help'.";
 
 /// The end of `dlock cron --help`.
 pub(super) const CRON_EXAMPLES: &str = "\
 Start it with the same file on any number of hosts. A crontab:
   DLOCK_STORE=redis://redis.example
   DLOCK_ALARM=mail -s \"$DLOCK_SUMMARY\" ops@example.org
-  DLOCK_OPTIONS=--max-run 2h
   # dlock: nightly --attempts 3 --start-within 3h
   0 3 * * * cd /srv/app && ./import
   # dlock: rotate@%H
   @daily logrotate /etc/app/logrotate.conf
 
 %H is the name of the host, for a job that runs on each host.
-A job gets one attempt, and starts within ten minutes after its time.
-DLOCK_ALARM runs if a job has failed for good, or has no success after an hour.
-It gets a text on stdin. A job's '--grace DUR' changes the hour.
-With '--alarm-after DUR', a job may fail for that long without an alarm.
-DLOCK_RECOVERY runs when the job has succeeded again, or was dismissed.
-With 'DLOCK_HOSTS=shop 3', the alarm also runs if fewer than 3 hosts are left.
-With '--overlap', a job releases its key half-way to its next time, and goes on.
-A '~' for the minute or the hour is a value that depends on the name of the job.
-A job also takes these options of 'dlock run':
-  --attempts --start-within --retry-after --time-zone --max-run --kill-after
-  --also --replace --ignore-pause --ttl --min-hold --note --on-lost --report
-  --max-reentry --store-timeout --wait-for-background";
+DLOCK_ALARM runs if a job has failed or is late, and gets a text on stdin.
+
+Common options of a job, after its name:
+  --attempts N        Start it up to N times, until it succeeds [default: 1]
+  --start-within DUR  Start it at most DUR after its time [default: 10m, or
+                      until its next time if it has several attempts]
+  --max-run DUR       Stop it after DUR
+  --grace DUR         Send the alarm DUR after its time [default: 1h]
+  --also KEY          Take turns with the other jobs that name KEY
+
+'man dlock-cron' has all options of a job, and the other variables of the file.";
 
 /// Lets the help list the verbs in groups. clap itself has only one heading for all of them.
 pub(super) fn group_verbs(dlock: Command) -> Command {

@@ -75,3 +75,19 @@ fn the_manual_has_the_table_of_exit_codes() {
         assert!(page.contains(&row), "man/reference/exit-codes.md lacks the row {row}");
     }
 }
+
+#[test]
+fn the_help_of_cron_has_the_common_options_of_a_job_and_the_man_page_has_all() {
+    let (_, list) = include_str!("../../src/cli/job_options.rs").split_once("const FITTING").expect("the list");
+    let names = list.lines().skip(1).map_while(|line| line.trim().strip_prefix('"')?.strip_suffix("\","));
+    let options: Vec<String> = names.map(|name| format!("--{name}")).collect();
+    let help = finish(command(DLOCK.path()).args(["cron", "--help"])).stdout;
+    let (_, common) = help.split_once("\nCommon options of a job").expect("the help has the heading");
+    let common: Vec<&str> = common.split_whitespace().filter(|word| word.starts_with("--")).collect();
+    assert!(common.len() >= 3 && common.iter().all(|listed| options.iter().any(|option| option == listed)), "{help}");
+    let man_page = finish(command(DLOCK.path()).args(["man", "cron"])).stdout.replace("\\-", "-");
+    let manual = super::manual::page("dlock-cron") + &super::manual::page("reference/crontab");
+    for option in &options {
+        assert!(man_page.contains(option) && manual.contains(option), "{option} is missing");
+    }
+}

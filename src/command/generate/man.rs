@@ -16,6 +16,7 @@ pub(super) const DLOCK: Page = Page {
         "dlock runs a command while it holds a named lock, so that a job never overlaps itself. The lock is released \
          when the command ends. It is also released when dlock, the command or the machine dies. Waiting runs get the \
          lock in the order in which they asked for it.",
+        "dlock cron runs the scheduled jobs of a crontab, each on one of any number of hosts. See dlock-cron(1).",
         "Without --store, the locks are kept in a directory of this machine. Machines that share locks name the same \
          server, see STORES.",
         "With --log-format json each message on stderr is a JSON object with schema (1), time (RFC 3339), level \
@@ -41,9 +42,10 @@ const RUN: Page = Page {
          CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
          treats them like CMD. If dlock receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, it records no success, even if \
          CMD exits with 0.",
-        "--schedule says when the job is due, in the five fields of crontab(5). cron or a timer must start dlock, best every \
-         ten minutes. A run counts for the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the \
-         run if the job has already succeeded for that time.",
+        "dlock-cron(1) is the way to run scheduled jobs. --schedule is for a line that must stay with cron or a timer, which \
+         should start dlock every ten minutes. It says when the job is due, in the five fields of crontab(5). A run counts for \
+         the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the run if the job has already \
+         succeeded for that time.",
         "An attempt is a start of CMD for a scheduled time. --attempts limits the attempts for one scheduled time, on \
          all hosts together. CMD finds the number of its attempt in DLOCK_ATTEMPT. --start-within sets the window in \
          which an attempt may start. If other hosts also run the job, a host whose attempt has failed skips its next \
@@ -63,7 +65,7 @@ const RUN: Page = Page {
         "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
          max-run, signal (received before CMD was started), unreachable, refused or error. busy means that the run was \
          skipped, and refused that the store denied access. reason tells why the run was skipped: done, attempts, \
-         late, turn, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock \
+         dismissed, late, turn, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock \
          ends, command_exit and command_signal how CMD ended. Unknown values are null. If dlock is killed, the old \
          FILE stays.",
     ],
@@ -94,11 +96,14 @@ const CRON: Page = Page {
     about: &[
         "Runs the jobs of the crontab FILE, in the foreground. Start it on any number of hosts with a common store: each \
          job runs on one of them. Each job needs the comment '# dlock: NAME [OPTIONS]' directly above its line. NAME is its \
-         key, in which %H is the name of the host. DLOCK_STORE before the first job names the store.",
-        "OPTIONS are --attempts, --start-within, --retry-after, --time-zone, --max-run, --kill-after, --also, --replace, \
-         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout and \
-         --wait-for-background of dlock run. DLOCK_OPTIONS gives defaults to the lines below it. Without options, a job \
-         gets one attempt within ten minutes after its time. A new job is first due at its next time.",
+         key, in which %H is the name of the host. DLOCK_STORE or DLOCK_STORE_FILE before the first job names the \
+         store. DLOCK_STORE_ID and DLOCK_CONFIG may stand there, too.",
+        "Without OPTIONS, a job gets one attempt within ten minutes after its time. Any exit code but 0 is a failure. A new \
+         job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, and CRON_TZ their zone.",
+        "--attempts N lets any host repeat a failed job until its next time, after --retry-after DUR, which is one minute by \
+         default. --start-within DUR sets how late the job may start. A job also takes these options of dlock-run(1): \
+         --max-run, --also, --replace, --time-zone, --kill-after, --ignore-pause, --ttl, --min-hold, --note, --on-lost, \
+         --report, --max-reentry, --store-timeout and --wait-for-background.",
         "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
          the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
          depends on NAME.",
@@ -159,12 +164,13 @@ const JOBS: Page = Page {
 
 const OVERDUE: Page = Page {
     about: &[
-        "Lists the jobs of dlock run --schedule that have been due for longer than --grace, by the clock of the store. \
+        "Lists the scheduled jobs that have been due for longer than --grace, by the clock of the store. \
          A job that is not running is listed at once if its attempts are used up or its window has closed. It is not \
-         listed while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well.",
+         listed while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well. \
+         The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM.",
     ],
     exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
-    examples: &[("In a crontab: get a mail about jobs that did not run", "5 8 * * * dlock overdue nightly")],
+    examples: &[("For a line of cron with --schedule: get a mail if the job did not run", "5 8 * * * dlock overdue nightly")],
 };
 
 const FENCE: Page = Page {
