@@ -247,6 +247,7 @@ fn a_script_that_is_converted_from_flock_cannot_be_entered_by_its_own_programs()
 fn a_deploy_waits_for_the_jobs_and_resumes_them_only_after_a_success(store: &Store) {
     let recipe =
         blocks_in(&page("control"), "text").into_iter().find(|it| it.contains("deploy-app")).expect("it is there");
+    let recipe = recipe.replace("redis://redis.example", &format!("'{}'", store.url()));
     let is_paused = || store.run(&["run", "-n", "app/new", "--", "true"]).stderr.contains("is paused");
     let script = "#!/bin/sh\ndlock run -q -n app/new -- echo not paused; echo deploying; read -r code; exit $code\n";
     super::run(store, &format!("cat >deploy <<'END'\n{script}END\nchmod +x deploy")).is(0, "", "");
@@ -271,7 +272,7 @@ fn a_deploy_waits_for_the_jobs_and_resumes_them_only_after_a_success(store: &Sto
     assert_eq!([first, second].map(|running| running.finish().status.code()), [Some(0), Some(3)]);
     assert!(is_paused());
     // The manual names a pattern for a pause that no deploy ends.
-    store.run(&["pause", "app/**", "--for", "1h"]).is(0, "", "");
+    store.run(&["pause", "**", "--for", "1h"]).is(0, "", "");
     let mut third = deploy(&recipe);
     third.write_line("0");
     assert!(third.finish().status.success() && is_paused());
