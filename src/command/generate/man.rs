@@ -163,14 +163,15 @@ const JOBS: Page = Page {
 };
 
 const OVERDUE: Page = Page {
-    about: &[
-        "Lists the scheduled jobs that have been due for longer than --grace, by the clock of the store. \
+    about: &["Lists the scheduled jobs that have been due for longer than --grace, by the clock of the store. \
          A job that is not running is listed at once if its attempts are used up or its window has closed. It is not \
          listed while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well. \
-         The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM.",
-    ],
+         The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM."],
     exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
-    examples: &[("For a line of cron with --schedule: get a mail if the job did not run", "5 8 * * * dlock overdue nightly")],
+    examples: &[(
+        "For a line of cron with --schedule: get a mail if the job did not run",
+        "5 8 * * * dlock overdue nightly",
+    )],
 };
 
 const FENCE: Page = Page {
