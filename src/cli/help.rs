@@ -57,7 +57,7 @@ Common options of a job, after its name:
   --start-within DUR  Start it at most DUR after its time [default: 10m, or
                       until its next time if it has several attempts]
   --max-run DUR       Stop it after DUR
-  --grace DUR         Send the alarm DUR after its time [default: 1h]
+  --grace DUR         Send the alarm if it is late by DUR [default: 1h]
   --also KEY          Take turns with the other jobs that name KEY
 
 'man dlock-cron' has all options of a job, and the other variables of the file.";
