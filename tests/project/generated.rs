@@ -68,6 +68,12 @@ fn man_pages_are_up_to_date_and_complete() {
 }
 
 #[test]
+fn the_synopsis_of_a_man_page_has_the_values_of_options_and_repeated_arguments() {
+    let page = finish(command(DLOCK.path()).args(["man", "pause"])).stdout.replace("\\-", "-");
+    assert!(page.contains("[OPTIONS] --for <DUR> <KEY>...\n"), "{page}");
+}
+
+#[test]
 fn the_manual_has_the_table_of_exit_codes() {
     let page = fs::read_to_string(root("man/reference/exit-codes.md")).expect("the page is there");
     for (code, words) in dlock::exit::TABLE {

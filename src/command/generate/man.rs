@@ -17,8 +17,8 @@ pub(super) const DLOCK: Page = Page {
          when the command ends. It is also released when dlock, the command or the machine dies. Waiting runs get the \
          lock in the order in which they asked for it.",
         "dlock cron runs the scheduled jobs of a crontab, each on one of any number of hosts. See dlock-cron(1).",
-        "Without --store, the locks are kept in a directory of this machine. Machines that share locks name the same \
-         server, see STORES.",
+        "If no store is named, the locks are kept in a directory of this machine. dlock cron needs a named store. \
+         Machines that share locks name the same server, see STORES.",
         "With --log-format json each message on stderr is a JSON object with schema (1), time (RFC 3339), level \
          (error, warn or info), code and message. The code names the kind of message and never changes.",
     ],
@@ -42,10 +42,10 @@ const RUN: Page = Page {
          CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
          treats them like CMD. If dlock receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, it records no success, even if \
          CMD exits with 0.",
-        "dlock-cron(1) is the way to run scheduled jobs. --schedule is for a line that must stay with cron or a timer, which \
-         should start dlock every ten minutes. It says when the job is due, in the five fields of crontab(5). A run counts for \
-         the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the run if the job has already \
-         succeeded for that time.",
+        "dlock-cron(1) is the way to run scheduled jobs. --schedule is for a line that must stay with cron or a timer, \
+         which should start dlock every ten minutes. It says when the job is due, in the five fields of crontab(5). A \
+         run counts for the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the run if the \
+         job has already succeeded for that time.",
         "An attempt is a start of CMD for a scheduled time. --attempts limits the attempts for one scheduled time, on \
          all hosts together. CMD finds the number of its attempt in DLOCK_ATTEMPT. --start-within sets the window in \
          which an attempt may start. If other hosts also run the job, a host whose attempt has failed skips its next \
@@ -62,12 +62,8 @@ const RUN: Page = Page {
          it enters the lease that dlock acquire has taken for that name, if there is one. Runs with the same owner \
          take turns.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
-        "--report replaces FILE with one JSON object at the end of the run. outcome is ran, busy, lost, revoked, \
-         max-run, signal (received before CMD was started), unreachable, refused or error. busy means that the run was \
-         skipped, and refused that the store denied access. reason tells why the run was skipped: done, attempts, \
-         dismissed, late, turn, timeout, paused, superseded or removed. error is the error message. exit and signal say how dlock \
-         ends, command_exit and command_signal how CMD ended. Unknown values are null. If dlock is killed, the old \
-         FILE stays.",
+        "--report replaces FILE with one JSON object at the end of the run. The page man/reference/output.md lists its \
+         fields. If dlock is killed, the old FILE stays.",
     ],
     exit: &TABLE,
     examples: &[
@@ -94,16 +90,17 @@ const RUN: Page = Page {
 
 const CRON: Page = Page {
     about: &[
-        "Runs the jobs of the crontab FILE, in the foreground. Start it on any number of hosts with a common store: each \
-         job runs on one of them. Each job needs the comment '# dlock: NAME [OPTIONS]' directly above its line. NAME is its \
-         key, in which %H is the name of the host. DLOCK_STORE or DLOCK_STORE_FILE before the first job names the \
-         store. DLOCK_STORE_ID and DLOCK_CONFIG may stand there, too.",
-        "Without OPTIONS, a job gets one attempt within ten minutes after its time. Any exit code but 0 is a failure. A new \
-         job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, and CRON_TZ their zone.",
-        "--attempts N lets any host repeat a failed job until its next time, after --retry-after DUR, which is one minute by \
-         default. --start-within DUR sets how late the job may start. A job also takes these options of dlock-run(1): \
-         --max-run, --also, --replace, --time-zone, --kill-after, --ignore-pause, --ttl, --min-hold, --note, --on-lost, \
-         --report, --max-reentry, --store-timeout and --wait-for-background.",
+        "Runs the jobs of the crontab FILE, in the foreground. Start it on any number of hosts with a common store: \
+         each job runs on one of them. Each job needs the comment '# dlock: NAME [OPTIONS]' directly above its line. \
+         NAME is its key, in which %H is the name of the host. DLOCK_STORE or DLOCK_STORE_FILE before the first job \
+         names the store. DLOCK_STORE_ID and DLOCK_CONFIG may stand there, too.",
+        "Without OPTIONS, a job gets one attempt within ten minutes after its time. Any exit code but 0 is a failure. \
+         A new job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, and \
+         CRON_TZ their zone.",
+        "--attempts N lets any host repeat a failed job until its next time, after --retry-after DUR, which is one \
+         minute by default. --start-within DUR sets how late the job may start. A job also takes these options of \
+         dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, --ignore-pause, --ttl, --min-hold, \
+         --note, --on-lost, --report, --max-reentry, --store-timeout and --wait-for-background.",
         "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
          the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
          depends on NAME.",
@@ -150,23 +147,25 @@ const STATUS: Page = Page {
 
 const JOBS: Page = Page {
     about: &[
-        "Shows a line for each lock that has a schedule or a finished run: its state, its last run, a symbol for each \
-         of its last days in UTC, and its next scheduled time. Times are local. The state is overdue, failed, skipped, \
-         paused, due, running, dismissed, new or ok, and the lines are in that order. A job is overdue if dlock overdue \
-         lists it. A new job waits for its first scheduled time.",
+        "Shows a line for each lock that has a schedule, or a finished or skipped run: its state, its last run, a \
+         symbol for each of its last days in UTC, and its next scheduled time. Times are local. The state is overdue, \
+         failed, skipped, paused, due, running, dismissed, new or ok, and the lines are in that order. A job is \
+         overdue if dlock overdue lists it. A new job waits for its first scheduled time.",
         "With --json it prints one object with a list 'jobs', whose field names never change. With --html it prints one \
          web page without scripts, which also has the durations, the last failures, and who holds and waits. The page shows \
          hosts, users, programs and notes to each reader.",
     ],
-    exit: &[("0", "always, unless the store fails")],
+    exit: &[("0", "the jobs were listed, also if some are overdue")],
     examples: &[("How did the night go?", "dlock jobs")],
 };
 
 const OVERDUE: Page = Page {
-    about: &["Lists the scheduled jobs that have been due for longer than --grace, by the clock of the store. \
-         A job that is not running is listed at once if its attempts are used up or its window has closed. It is not \
-         listed while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well. \
-         The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM."],
+    about: &[
+        "Lists the scheduled jobs that have been due for longer than --grace, by the clock of the store. A job that is \
+         not running is listed at once if its attempts are used up or its window has closed. A job does not become \
+         overdue while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well. \
+         The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM.",
+    ],
     exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
     examples: &[(
         "For a line of cron with --schedule: get a mail if the job did not run",
@@ -235,7 +234,7 @@ const CHECK: Page = Page {
     exit: &[("0", "the lease holds the lock"), ("76", "the lease is lost, or its holder was asked to release it")],
     examples: &[
         ("Before each step of a script that exports DLOCK_KEY and DLOCK_LEASE", "dlock check >/dev/null || exit"),
-        ("Stop a step before the lease ends", "timeout \"$(dlock check)\" ./step"),
+        ("Stop a step before the lease ends", "left=$(dlock check) && [ $left != 0 ] && timeout $left ./step"),
     ],
 };
 
@@ -276,11 +275,9 @@ const HISTORY: Page = Page {
     about: &[
         "Shows who held each KEY, or all locks if none is named, the oldest first. A PATTERN has * for any text. If \
          a key is really called a*, dlock takes that name literally.",
-        "A row tells when the lock was acquired (local time), how long the holder waited, how \
-         long it held the lock, and how that ended. This is exit N or signal N for the command of a dlock run, \
-         released for a lease of a script, expired for a holder that died or did not renew its lease, unlocked for \
-         dlock unlock, and unlocked at once for dlock unlock --force.",
-        "Rows that begin with 'skipped' under HOW show the last skipped run of each host, with the \
+        "A row tells when the lock was acquired (local time), how long the holder waited, how long it held the lock, \
+         and how that ended. The page man/reference/output.md explains each of these ends.",
+        "Rows that begin with 'skipped' under HOW show the last run of each host that did not get the key, with the \
          reason.",
         "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two \
          events. On a server, a dead holder's lease expires after --ttl. In a directory, the next run records that the \
@@ -299,7 +296,7 @@ const HISTORY: Page = Page {
         ("Who held these locks?", "dlock history 'nightly/*' backup --since 12h"),
         (
             "When did the job last succeed?",
-            "dlock history backup --json | jq -r '[.events[] | select(.exit == 0)] | last.at'",
+            "dlock history backup --json | jq -r '[.events[] | select(.exit == 0 and (.stopped | not))] | last.at'",
         ),
     ],
 };
@@ -309,7 +306,8 @@ const METRICS: Page = Page {
         "Prints metrics of all locks that the store knows, in the text format of OpenMetrics. Prometheus and the \
          textfile collector of its node exporter read it. For each lock the metrics say whether it is held, by how \
          many holders and for how long, how many runs wait and for how long, its fencing token, how often and when it \
-         was last acquired, and when a command last succeeded.",
+         was last acquired, when a command last succeeded, how often it failed, and whether the job is overdue. Each \
+         group of DLOCK_HOSTS has its number of hosts.",
         "The store keeps the last 32 events of a key. Metrics that are not known from these are left out. If the \
          store fails, nothing is printed.",
     ],
@@ -326,7 +324,8 @@ const DOCTOR: Page = Page {
          settings in use and where they come from, the latency of the store, the difference between its clock and that \
          of this machine, and the version and configuration of the store. Then it prints each problem (finding) with \
          its consequence for locks and a remedy.",
-        "A Redis user needs +info +config|get for doctor, and +cluster|info +cluster|slots on a cluster.",
+        "On Redis, doctor checks more if the user has +info +config|get, and +cluster|info +cluster|slots on a \
+         cluster.",
         "Each finding has an id. A finding that is accepted, with --accept or with 'accept' in the config file, is \
          still shown but does not change the exit code. Errors cannot be accepted. The page man/reference/doctor.md lists \
          all ids. With --json doctor prints one object, even if the store is unusable. Its field names never change.",

@@ -25,7 +25,7 @@ pub(super) const STORES: [(&str, &str); 14] = [
     ("kubernetes://NAMESPACE", "Leases in Kubernetes, with the service account of a pod or with a kubeconfig"),
 ];
 
-pub(super) const ENVIRONMENT: [(&str, &str); 17] = [
+pub(super) const ENVIRONMENT: [(&str, &str); 18] = [
     ("DLOCK_STORE", "the store: its URL, or its name in the config file. --store overrides it"),
     ("DLOCK_STORE_FILE", "a file with the URL of the store, which keeps passwords out of argument lists"),
     ("DLOCK_STORE_ID", "the id that the store must have, as dlock setup prints it. Another store is refused with 78"),
@@ -50,7 +50,12 @@ pub(super) const ENVIRONMENT: [(&str, &str); 17] = [
     ),
     ("XDG_CONFIG_HOME", "where the config file of a user is, in dlock/config.toml"),
     ("HOME", "used without XDG_STATE_HOME and XDG_CONFIG_HOME, which default to ~/.local/state and ~/.config"),
-    ("CRON_TZ", "the zone of a schedule, unless --time-zone or the config file names one. It overrides TZ"),
+    ("TZ", "the zone in which dlock shows times"),
+    (
+        "CRON_TZ",
+        "the zone of a schedule, in place of TZ. --time-zone overrides it. So does the config file, unless CRON_TZ \
+         stands in the file of dlock cron",
+    ),
     ("PATH", "where dlock looks for the command"),
     ("NO_COLOR", "turns off bold and coloured text if it is not empty"),
 ];
@@ -58,9 +63,10 @@ pub(super) const ENVIRONMENT: [(&str, &str); 17] = [
 pub(super) const FILES: [(&str, &str); 4] = [
     (
         "~/.config/dlock/config.toml",
-        "the config file, in TOML. store (a URL or a name), ttl, kill_after and store_timeout set the defaults of the \
-         options of the same name. [stores.NAME] with url or url_file names a store. accept lists the ids of doctor's \
-         findings that are accepted. Relative paths start at the directory of the file",
+        "the config file, in TOML. store (a URL or a name), ttl, kill_after, store_timeout and time_zone set the \
+         defaults of the options of the same name. store_id is the id that the store must have. [stores.NAME] with url \
+         or url_file names a store. accept lists the ids of doctor's findings that are accepted. Relative paths start \
+         at the directory of the file",
     ),
     (
         "/etc/dlock.toml",

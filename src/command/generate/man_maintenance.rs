@@ -15,16 +15,16 @@ pub(super) const UNLOCK: Page = Page {
     exit: &[
         ("0", "the lock was freed, or the waiter was removed"),
         ("1", "the lock was free already"),
-        ("75", "the holder did not stop in time, or the lock is held by another lease than --lease"),
+        ("75", "the holder did not stop in time, another lease than --lease holds the lock, or the answer was no"),
     ],
     examples: &[("Stop a deploy", "dlock unlock deploy/prod --yes")],
 };
 
 pub(super) const PAUSE: Page = Page {
     about: &[
-        "Keeps KEY from being acquired on any host until the time of --for is over, say during maintenance. In KEY, '*' \
-         stands for any text. A pattern also matches locks that no run has used yet. Running jobs continue, and \
-         waiting runs go on waiting. A run that does not wait is skipped.",
+        "Keeps KEY from being acquired on any host until the time of --for is over, say during maintenance. In KEY, \
+         '*' stands for any text. A pattern also matches locks that no run has used yet. Running jobs continue, and \
+         waiting runs go on waiting. A run that does not wait is skipped. A run with --ignore-pause still starts.",
         "A new pause of the same KEY replaces the earlier one. dlock resume ends a pause before its time.",
         "With --wait, dlock returns once the locks have no holder. A run around this command does not count. The pause stays \
          even if the wait fails.",
@@ -80,10 +80,11 @@ pub(super) const DISMISS: Page = Page {
 
 pub(super) const FORGET: Page = Page {
     about: &[
-        "Removes the last success, the schedule, the attempts, the build number and the history of each KEY, so that \
-         its job runs again or is no longer overdue. The fencing token, the counters of leases, pauses and what dlock \
-         guard remembers stay. It asks for confirmation unless --yes is given. It warns if the job will not run again, \
-         because its --start-within is over.",
+        "Removes the last success, the schedule, the attempts, the build number and the history of each KEY, so that a \
+         removed job is no longer overdue. The fencing token, the counters of leases, pauses and what dlock guard \
+         remembers stay. It asks for confirmation unless --yes is given.",
+        "A line with --schedule or --once-per can then run again at once. forget warns if its --start-within is over. \
+         To repeat a job of dlock cron, use dlock cron FILE --run NAME --again.",
         "A KEY is never a pattern. If one lock is held or has nothing to remove, dlock still forgets the others. After an \
          error of the store, it leaves out the remaining keys.",
     ],

@@ -50,8 +50,14 @@ pub(super) fn man(verb: Option<&str>) -> Result<String, ExitError> {
         }
         let common = if verb == Some("run") { &[][..] } else { &COMMON[..] };
         list("EXIT STATUS", &[page.exit, common].concat()).to_writer(&mut text)?;
-        list("ENVIRONMENT", &ENVIRONMENT).to_writer(&mut text)?;
-        list("FILES", &FILES).to_writer(&mut text)?;
+        for (name, rows) in [("ENVIRONMENT", &ENVIRONMENT[..]), ("FILES", &FILES[..])] {
+            // Many rows hold only for a run, so the other verbs do not repeat them.
+            if matches!(verb, None | Some("run")) {
+                list(name, rows).to_writer(&mut text)?;
+            } else {
+                section(name).text([roman("See dlock(1).")]).to_writer(&mut text)?;
+            }
+        }
         let mut examples = section("EXAMPLES");
         for (title, line) in page.examples {
             examples.control("TP", []).text([roman(*title)]).text([bold(*line)]);
@@ -72,7 +78,10 @@ fn with_globals(dlock: &Command, verb: &str) -> Command {
     let found = dlock.find_subcommand(verb).expect("it has a page").clone();
     let globals = dlock.get_arguments().filter(|arg| arg.is_global_set()).cloned();
     let name = format!("dlock-{verb}");
-    found.name(name.clone()).bin_name(format!("dlock {verb}")).args(globals)
+    let mut command = found.name(name).bin_name(format!("dlock {verb}")).args(globals);
+    // The synopsis of `clap_mangen` lacks the values of options, so use the line of the help.
+    let usage = command.render_usage().to_string();
+    command.override_usage(usage.trim_start_matches("Usage: ").to_owned())
 }
 
 fn section(name: &str) -> Roff {
