@@ -14,6 +14,7 @@ use super::variables::{ALARM, RECOVERY};
 use super::{advice, records, user_column};
 use crate::child::Program;
 use crate::cli::args;
+use crate::command::lease::acquire::check_mode;
 use crate::command::run::{Search, check_program, check_report_file};
 use crate::command::view::messages;
 use crate::command::{open, print, report_error, retry};
@@ -81,6 +82,10 @@ fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
     let store = &*open(settings, OpenMode::Look)?;
     if let Some(directory) = settings.store.value.directory() {
         FileBackend::check_rights(directory)?;
+    }
+    for job in &jobs.all {
+        check_mode(&job.request, store)
+            .map_err(|fault| ExitError::new(fault.code, format!("'{}': {:#}", job.key, fault.error)))?;
     }
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
     for part in jobs.all.chunks(records::KEYS_AT_ONCE) {

@@ -282,6 +282,7 @@ impl<'a> Reader<'a> {
             also: resolved.also,
             number: entry.line,
             options,
+            request: resolved.request,
             command,
             report,
             zone,

@@ -253,3 +253,13 @@ fn a_job_does_not_get_the_login_shell_of_dlock() {
     write(&store, &format!("DLOCK_STORE={}\n# dlock: k\n@daily echo $0 $SHELL\n", store.url()));
     finish(cron(&store, &["--run", "k"]).env("SHELL", "/sbin/nologin")).is(0, "/bin/sh /bin/sh\n", "");
 }
+
+#[cfg(feature = "redis")]
+#[test(quick(redis), calm)]
+fn a_dry_run_refuses_an_option_that_the_store_does_not_support() {
+    if !crate::support::has(crate::support::redis::REDIS) {
+        return;
+    }
+    let done = check(&Store::on_quorum(), "# dlock: k --replace\n@daily true\n", &["--dry-run"]);
+    done.says(78, &["'k': ", "does not support '--replace'"]);
+}
