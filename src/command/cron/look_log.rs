@@ -67,7 +67,8 @@ pub(super) fn log(job: &Job, look: &Look) {
             ),
             Notice::Missed(time) => log_error!(
                 WindowClosed,
-                "'{key}' has not started for {}, and its window has closed; 'dlock history' shows what has kept it out",
+                "'{key}' has not started for {}, and its window has closed or its next time has come; 'dlock history' \
+                 shows what has kept it out",
                 calendar.format(time)
             ),
             Notice::BeforeEdit(time) => leave_out(time, "which had passed when its line was loaded"),

@@ -195,7 +195,7 @@ impl Reporter {
         let matters = !is_passing || now.since(since) >= HostReport::TTL;
         if matters && self.leave_by.is_none() && !mem::replace(&mut self.has_logged, true) {
             let message = format!(
-                "cannot report this host for DLOCK_HOSTS: {}; that does not stop the jobs, and dlock keeps trying",
+                "cannot report this host for DLOCK_HOSTS: {}; the jobs do not depend on that report, and dlock keeps trying",
                 trouble.message
             );
             output::print_always(Level::Warn, MessageCode::NotReported, &message);

@@ -255,7 +255,7 @@ fn report_release(
         Ok(Released::NotYours) => {}
         Ok(_) => log_info!(Released, "released '{key}'"),
         Err(error) if ending.is_some_and(CommandExit::must_be_recorded) => {
-            log_error!(NotReleased, "cannot record the success of '{key}', so the next run repeats it: {error}");
+            log_error!(NotReleased, "cannot record the success of '{key}', so the job may count as failed: {error}");
         }
         Err(error) => {
             let expiry = ttl.map_or_else(String::new, |ttl| format!("; its lease ends within {}", messages::span(ttl)));

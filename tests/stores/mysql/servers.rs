@@ -23,7 +23,7 @@ fn a_lease_that_ends_in_an_outage_after_the_command_was_not_lost() {
     run.close_stdin();
     wait_for("the end of the lease", || left(end).is_zero());
     store.mysql_mut().launch_again();
-    run.finish().says(0, &["cannot record the success of 'k', so the next run repeats it"]);
+    run.finish().says(0, &["cannot record the success of 'k', so the job may count as failed"]);
 }
 
 #[test(all(mysql), calm)]
