@@ -24,7 +24,7 @@ function __fish_dlock_using_subcommand
     contains -- $cmd[1] $argv
 end
 
-complete -c dlock -n "__fish_dlock_needs_command" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_needs_command" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_needs_command" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -84,7 +84,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l attempts -d 'Start t
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l start-within -d 'Start the command no later than DUR after the scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l retry-after -d 'After a failure, start no further attempt for DUR' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s c -l command -d 'Run STRING with sh -c, in place of CMD' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -107,7 +107,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s h -l help -d 'Print 
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l run -d 'Run this job now, so that it counts for its latest scheduled time' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l user -d 'With --add-names: print only the jobs of this user of a file like /etc/crontab, without the column of users' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l stop-after -d 'After SIGTERM or SIGINT, wait at most DUR for running jobs, and then stop them [default: no limit]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand cron" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand cron" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -122,7 +122,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand cron" -s q -l quiet -d 'Prin
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand cron" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l prefix -d 'Only locks whose names begin with PREFIX' -r
-complete -c dlock -n "__fish_dlock_using_subcommand status" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand status" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand status" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -135,7 +135,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand status" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -148,7 +148,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l since -d 'Only the last DUR [default with --timeline: 24h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -161,7 +161,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -174,7 +174,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s h -l help -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l lease -d 'Stop only this holder, or remove this waiter; status shows the ID under LEASE' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s w -l wait -d 'Give the holder at most DUR to stop [default: the time until its lease ends, or 30s in a directory]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l note -d 'The reason, shown by history and to the holder' -r
-complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand unlock" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -188,7 +188,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand unlock" -s h -l help -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l for -d 'How long, at most 30d' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s w -l wait -d 'Wait at most DUR until the locks have no holder' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l note -d 'The reason, shown by status and to all who want the lock' -r
-complete -c dlock -n "__fish_dlock_using_subcommand pause" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand pause" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -198,7 +198,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand pause" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand pause" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l note -d 'A note for history' -r
-complete -c dlock -n "__fish_dlock_using_subcommand resume" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand resume" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -208,7 +208,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand resume" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand resume" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s w -l wait -d 'Wait for at most DUR [default: no limit]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand wait" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand wait" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -218,7 +218,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand wait" -s q -l quiet -d 'Prin
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand wait" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l note -d 'A note for history' -r
-complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -228,7 +228,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -l yes -d 'Do not a
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand dismiss" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand forget" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -239,7 +239,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand forget" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand forget" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l unused-for -d 'Only locks that no run has asked for during DUR, such as 30d' -r
-complete -c dlock -n "__fish_dlock_using_subcommand prune" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand prune" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -253,7 +253,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand prune" -l json -d 'Print JSO
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand prune" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand hosts" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand hosts" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -274,7 +274,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note 
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number; skip this build if a newer build waits for the lock, holds it or has held it' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l owner -d 'Share a lease of \'dlock acquire\' among all commands with this NAME (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l while -d 'Renew the lease until the process PID ends, and stop that process if the lease is lost' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -292,7 +292,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with --owner, the --ttl of acquire]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -302,7 +302,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand renew" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand release" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand release" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand release" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -312,7 +312,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand release" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand release" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand check" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand check" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand check" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -321,7 +321,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand check" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand fence" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand fence" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -331,7 +331,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand fence" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand fence" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l fence -d 'The fencing token of the lock that the command runs under [default: DLOCK_FENCE]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand guard" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand guard" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -341,7 +341,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand guard" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s w -l wait -d 'Wait at most DUR for holders whose locks move to another server [default: half of --store-timeout]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand setup" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand setup" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -353,7 +353,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand setup" -s q -l quiet -d 'Pri
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand setup" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l accept -d 'Accept the warning with this id: it is still shown, but does not change the exit code; can be repeated' -r
-complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -365,7 +365,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s v -l verbose -d '
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l prefix -d 'Only locks whose names begin with PREFIX' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -374,7 +374,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand completions" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand completions" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
@@ -383,7 +383,7 @@ json\t'One JSON object in each line'"
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand completions" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand man" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand man" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand man" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r

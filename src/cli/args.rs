@@ -36,7 +36,7 @@ pub(crate) struct Cli {
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
-    /// The store's URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user]
+    /// The store's URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for 'cron']
     #[arg(short = 'S', long, global = true, value_name = "URL", conflicts_with = "store_file")]
     pub(crate) store: Option<OsString>,
     /// Read the store's URL from FILE (or DLOCK_STORE_FILE)

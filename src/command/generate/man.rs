@@ -95,8 +95,8 @@ const CRON: Page = Page {
          NAME is its key, in which %H is the name of the host. DLOCK_STORE or DLOCK_STORE_FILE before the first job \
          names the store. DLOCK_STORE_ID and DLOCK_CONFIG may stand there, too.",
         "Without OPTIONS, a job gets one attempt within ten minutes after its time. Any exit code but 0 is a failure. \
-         A new job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, and \
-         CRON_TZ their zone.",
+         A new job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, CRON_TZ \
+         their zone, and SHELL their shell.",
         "--attempts N lets any host repeat a failed job until its next time, after --retry-after DUR, which is one \
          minute by default. --start-within DUR sets how late the job may start. A job also takes these options of \
          dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, --ignore-pause, --ttl, --min-hold, \
@@ -104,20 +104,24 @@ const CRON: Page = Page {
         "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
          the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
          depends on NAME.",
-        "DLOCK_ALARM is a command for the jobs below it. One host runs it if a job has used up its attempts, if its window has \
-         closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour, and --alarm-after DUR \
-         lets a job fail for that long. The command gets a text on stdin, and one line in DLOCK_SUMMARY. It also runs if the \
-         store fails for five minutes or loses its jobs, and if an edit breaks the file.",
+        "DLOCK_ALARM is a command for the jobs below it. One host runs it if a job has used up its attempts, if its \
+         window has closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour, and \
+         --alarm-after DUR lets a job fail for that long. The command gets a text on stdin, and one line in \
+         DLOCK_SUMMARY. Each host also runs it if the store fails for five minutes while a job is due, if the store \
+         loses its jobs, or if an edit breaks the file.",
         "A job gets at most one alarm an hour. If nothing changes, a reminder comes after a day, and then each week. \
          DLOCK_RECOVERY is a command that runs when the job has succeeded or was dismissed.",
         "DLOCK_HOSTS=GROUP NUMBER names the hosts that run the file, and how many there must be. dlock hosts lists them. The alarm \
          runs if there have been too few for 20 minutes.",
         "After SIGTERM or SIGINT, dlock starts nothing more and waits for the running jobs. A second signal stops them. \
          dlock loads a changed file within seconds, or after SIGHUP or SIGUSR2. It keeps the old jobs if the file has an error.",
+        "If the store fails, dlock logs that after --store-timeout, and keeps trying. So only --dry-run and --run exit \
+         with 69, 73 or 77. An error in FILE gives 78.",
     ],
     exit: &[
         ("0", "a signal has ended it, or the check has passed"),
         ("1", "with --test-alarm, a command has failed"),
+        ("126, 127", "with --dry-run, a command cannot be executed or was not found"),
         ("others", "with --run, those of dlock run"),
     ],
     examples: &[
