@@ -220,7 +220,7 @@ fn the_redis_examples_succeed() {
     on_a_server(REDIS, |store| {
         let (sentinels, quorum) = (Store::on_sentinels(), Store::on_quorum());
         let blocks = blocks("bash");
-        assert_eq!(blocks.len(), 7);
+        assert_eq!(blocks.len(), 6);
         for block in blocks.into_iter().filter(|block| block.contains("redis")) {
             let (servers, _) = sentinels.url().split_once('?').expect("it has a prefix");
             let script = block

@@ -126,7 +126,7 @@ fn the_guide_shows_what_its_commands_print() {
     guide.types("jobs", 0);
 
     hosts.install("nightly-report", "echo no database; exit 3");
-    for (time, host) in [("03-03 03:00", "web2"), ("03-03 03:02", "web1"), ("03-03 03:04", "web3")] {
+    for (time, host) in [("03-03 03:00", "web2"), ("03-03 03:01", "web1"), ("03-03 03:02", "web3")] {
         hosts.run_loop(time, host, "nightly", "'nightly' has failed");
     }
     hosts.at("03-03 08:05");
