@@ -14,7 +14,7 @@ use super::variables::{ALARM, RECOVERY};
 use super::{advice, records, user_column};
 use crate::child::Program;
 use crate::cli::args;
-use crate::command::lease::acquire::check_mode;
+use crate::command::lease::acquire::check_order;
 use crate::command::run::{Search, check_program, check_report_file};
 use crate::command::view::messages;
 use crate::command::{open, print, report_error, retry};
@@ -24,7 +24,7 @@ use crate::holder::host_time;
 use crate::job::{Agenda, Clocks, Look, Timetable};
 use crate::model::{Key, Record};
 use crate::output::{self, Column, Level, Narrowing, Stream, Table, Terminal};
-use crate::store::{FileBackend, OpenMode};
+use crate::store::{FileBackend, OpenMode, Store};
 
 const COLUMNS: [Column; 7] = [
     Column::elastic("JOB"),
@@ -49,10 +49,15 @@ pub(super) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitS
     warnings.extend(Remark::join(advice::find(&crontab, &jobs, &errors)));
     warnings.sort();
     file.report(&warnings, Level::Warn);
+    let mut unsupported = Vec::new();
     let table = has_store.then(|| {
         file.warn_of_readers(&jobs.overrides);
-        ask_store(&jobs)
+        let store = &*open(&jobs.settings, OpenMode::Look)?;
+        unsupported = check_options(&jobs, store);
+        ask_store(&jobs, store)
     });
+    codes.extend((!unsupported.is_empty()).then_some(Code::Config));
+    errors.extend(unsupported);
     codes.extend(table.as_ref().and_then(|table| table.as_ref().err()).map(|error| error.code));
     codes.extend(faults.iter().map(|(_, fault)| fault.code));
     errors.sort();
@@ -76,16 +81,18 @@ fn describe_hosts(jobs: &Jobs) -> String {
     output::escape(&format!("hosts: at least {minimum} in '{group}', with the checksum {checksum:04x}{hint}")) + "\n"
 }
 
+/// Returns an error for each job with an option that the store does not support.
+fn check_options(jobs: &Jobs, store: &dyn Store) -> Vec<Remark> {
+    let Err(fault) = check_order("--replace", store) else { return Vec::new() };
+    let replacing = jobs.all.iter().filter(|job| job.options.replaces);
+    replacing.map(|job| Remark::new(job.number, fault.error.to_string())).collect()
+}
+
 /// Reads the records of the jobs, and returns their table.
-fn ask_store(jobs: &Jobs) -> Result<Table, ExitError> {
+fn ask_store(jobs: &Jobs, store: &dyn Store) -> Result<Table, ExitError> {
     let settings = &jobs.settings;
-    let store = &*open(settings, OpenMode::Look)?;
     if let Some(directory) = settings.store.value.directory() {
         FileBackend::check_rights(directory)?;
-    }
-    for job in &jobs.all {
-        check_mode(&job.request, store)
-            .map_err(|fault| ExitError::new(fault.code, format!("'{}': {:#}", job.key, fault.error)))?;
     }
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
     for part in jobs.all.chunks(records::KEYS_AT_ONCE) {

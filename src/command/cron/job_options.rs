@@ -17,7 +17,7 @@ pub(super) struct JobOptions {
     start_within: Option<String>,
     retry_after: String,
     store_timeout: Option<String>,
-    replaces: bool,
+    pub(super) replaces: bool,
     /// `dlock run` lacks these three options.
     pub(super) overlaps: bool,
     pub(super) grace: Option<String>,

@@ -8,8 +8,8 @@ use std::mem;
 use super::hosts_line::HostsLine;
 use super::job_options::{JobOptions, Purpose};
 use super::variables::ALARM;
+use crate::config::Overrides;
 use crate::config::settings::Settings;
-use crate::config::{Overrides, RequestOptions};
 use crate::crontab::{Variable, variables_above};
 use crate::job::{AlarmRule, Line, Rule, Timetable};
 use crate::model::Key;
@@ -35,8 +35,6 @@ pub(super) struct Job {
     /// The number of its line.
     pub(super) number: usize,
     pub(super) options: JobOptions,
-    /// What its runs ask of the store.
-    pub(super) request: RequestOptions,
     /// The shell, `-c` and the text.
     pub(super) command: [OsString; 3],
     /// The file of `--report`.

@@ -13,7 +13,6 @@ use super::user_column;
 use super::variables::{ALARM, OPTIONS, RECOVERY};
 use crate::cli::args;
 use crate::cli::parser::{GivenOption, JobParser};
-use crate::command::lease::replace;
 use crate::command::view::job_state;
 use crate::config::settings::Settings;
 use crate::config::{self, CRON_TZ, Overrides, RunOptions};
@@ -261,7 +260,6 @@ impl<'a> Reader<'a> {
         self.slips.check_job(entry, &run, config::slips::of_run(&run, Some(&rule), self.global, &settings));
         let retry_after = config::retry_after(&run).map_err(words)?;
         let report = run.report.clone();
-        let replaces = run.replace;
         self.slips.check_retries(entry, &rule, retry_after);
         let mut resolved = RunOptions::from_args(run, &settings).map_err(words)?;
         resolved.request.details.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
@@ -277,9 +275,6 @@ impl<'a> Reader<'a> {
             programs: None,
             emptied_file: None,
         };
-        if replaces {
-            replace::demand(&mut resolved.request).map_err(words)?;
-        }
         let zone = settings.time_zone.map(|zone| zone.value);
         Ok(Job {
             key,
@@ -287,7 +282,6 @@ impl<'a> Reader<'a> {
             also: resolved.also,
             number: entry.line,
             options,
-            request: resolved.request,
             command,
             report,
             zone,

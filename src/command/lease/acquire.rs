@@ -19,15 +19,26 @@ use crate::store::{Store, StoreError};
 
 /// Checks that the store supports the mode and the terms of the request.
 pub(in crate::command) fn check_mode(options: &RequestOptions, store: &dyn Store) -> Result<(), ExitError> {
-    let missing = if !store.capabilities().allow(options.mode) {
-        format!("the lock mode '{}'", options.mode)
-    } else if options.details.terms.first && !store.capabilities().fifo {
-        let option = if options.details.terms.replace { "--replace" } else { "--first" };
-        format!("'{option}': it keeps no order of waiters")
-    } else {
+    let terms = &options.details.terms;
+    if !store.capabilities().allow(options.mode) {
+        return Err(unsupported(store, &format!("the lock mode '{}'", options.mode)));
+    }
+    if terms.first {
+        check_order(if terms.replace { "--replace" } else { "--first" }, store)?;
+    }
+    Ok(())
+}
+
+/// Checks that the store keeps its waiters in order, which this `option` needs.
+pub(in crate::command) fn check_order(option: &str, store: &dyn Store) -> Result<(), ExitError> {
+    if store.capabilities().fifo {
         return Ok(());
-    };
-    Err(ExitError::new(Code::Config, format_args!("{} does not support {missing}", store.describe())))
+    }
+    Err(unsupported(store, &format!("'{option}': it keeps no order of waiters")))
+}
+
+fn unsupported(store: &dyn Store, feature: &str) -> ExitError {
+    ExitError::new(Code::Config, format_args!("{} does not support {feature}", store.describe()))
 }
 
 /// Returns a new id for a lease or a level.

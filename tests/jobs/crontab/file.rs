@@ -260,6 +260,11 @@ fn a_dry_run_refuses_an_option_that_the_store_does_not_support() {
     if !crate::support::has(crate::support::redis::REDIS) {
         return;
     }
-    let done = check(&Store::on_quorum(), "# dlock: k --replace\n@daily true\n", &["--dry-run"]);
-    done.says(78, &["'k': ", "does not support '--replace'"]);
+    let jobs = "# dlock: a --replace\n@daily true\n# dlock: b\n@hourly true\n# dlock: c --replace\n@weekly true\n";
+    assert!(check(&Store::new(), jobs, &["--dry-run"]).status.success());
+    let done = check(&Store::on_quorum(), jobs, &["--dry-run"]);
+    let refusals: Vec<&str> =
+        done.stderr.lines().filter(|line| line.contains("does not support '--replace'")).collect();
+    assert!(done.status.code() == Some(78) && done.stdout.is_empty(), "{done:#?}");
+    assert!(matches!(refusals[..], [a, c] if a.contains(":2:") && c.contains(":6:")), "{done:#?}");
 }
