@@ -97,10 +97,11 @@ const CRON: Page = Page {
         "Without OPTIONS, a job gets one attempt within ten minutes after its time. Any exit code but 0 is a failure. \
          A new job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, CRON_TZ \
          their zone, and SHELL their shell.",
-        "--attempts N lets any host repeat a failed job until its next time, after --retry-after DUR, which is one \
-         minute by default. --start-within DUR sets how late the job may start. A job also takes these options of \
-         dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, --ignore-pause, --ttl, --min-hold, \
-         --note, --on-lost, --report, --max-reentry, --store-timeout and --wait-for-background.",
+        "--attempts N starts a job up to N times, on any host, until it succeeds or its next time comes. --retry-after \
+         DUR is the delay after a failure, one minute by default. --start-within DUR sets how late the job may start. \
+         A job also takes these options of dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, \
+         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout and \
+         --wait-for-background.",
         "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
          the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
          depends on NAME.",

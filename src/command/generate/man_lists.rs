@@ -50,7 +50,7 @@ pub(super) const ENVIRONMENT: [(&str, &str); 18] = [
     ),
     ("XDG_CONFIG_HOME", "where the config file of a user is, in dlock/config.toml"),
     ("HOME", "used without XDG_STATE_HOME and XDG_CONFIG_HOME, which default to ~/.local/state and ~/.config"),
-    ("TZ", "the zone in which dlock shows times"),
+    ("TZ", "the zone in which dlock shows times, and the default zone of a schedule"),
     (
         "CRON_TZ",
         "the zone of a schedule, in place of TZ. --time-zone overrides it. So does the config file, unless CRON_TZ \
