@@ -70,7 +70,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The bui
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l owner -d 'Share a lease of \'dlock acquire\' among all commands with this NAME (or DLOCK_OWNER)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l also -d 'Hold KEY as well while the command runs; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l or -d 'Take KEY instead if it is free first; can be repeated' -x -k -a '(__fish_dlock_at_key; string join \n -- $__fish_dlock_offered)'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Inside other runs of the same KEY, enter the lock only up to N levels deep [default: 16]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-reentry -d 'Let the command call \'dlock run\' with the same KEY, up to N levels deep; only the N of the inner run counts [default: 16]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s k -l kill-after -d 'Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l max-run -d 'Stop the command after DUR, and exit with 124' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l on-lost -d 'If the lock is lost, stop the command or let it continue: stop, continue [default: stop]' -r -f -a "stop\t'Stop it'

@@ -45,7 +45,7 @@ pub(crate) struct Run {
         conflicts_with_all = ["also", "if_fence", "schedule", "once_per", "sequence", "first"]
     )]
     pub(crate) or: Vec<OsString>,
-    /// Inside other runs of the same KEY, enter the lock only up to N levels deep [default: 16]
+    /// Let the command call 'dlock run' with the same KEY, up to N levels deep; only the N of the inner run counts [default: 16]
     #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
     pub(crate) max_reentry: Option<u32>,
     /// Time between SIGTERM and SIGKILL when the command is stopped [default: 5s, or a third of --ttl if that is less]

@@ -29,7 +29,7 @@ const NARROWING: [Narrowing; 5] = [
 
 /// How to make up for a missed time. Only the line of the job has all its keys and limits.
 pub(in crate::command) const CATCH_UP: &str =
-    "add '--catch-up' to the job's own line, or use 'dlock cron FILE --run KEY'";
+    "use 'dlock cron FILE --run KEY', or add '--catch-up' to the job's own 'dlock run'";
 
 /// Parses the value of `--grace`.
 pub(in crate::command) fn grace(text: Option<&str>) -> Result<Duration, ExitError> {
