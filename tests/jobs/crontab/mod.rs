@@ -151,8 +151,17 @@ impl<'a> Loop<'a> {
         self.log()
     }
 
+    /// Returns whether it catches or blocks SIGTERM. Just after its start, that signal would kill it.
+    fn handles_sigterm(&self) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("it runs");
+        let masks = status.lines().filter_map(|line| line.strip_prefix("SigCgt:").or(line.strip_prefix("SigBlk:")));
+        let bit = 1 << (Signal::SIGTERM as u32 - 1);
+        masks.map(|mask| u64::from_str_radix(mask.trim(), 16).expect("a mask")).any(|mask| mask & bit != 0)
+    }
+
     #[track_caller]
     pub(crate) fn stop(self) -> String {
+        wait_for("the start of the loop", || self.handles_sigterm());
         self.signal(Signal::SIGTERM);
         self.ends()
     }
