@@ -22,12 +22,6 @@ const NEVER: BootInstant = BootInstant::since_boot(Duration::MAX);
 /// The number of moments between two heartbeats at which a fault begins.
 const PHASES: u32 = 10;
 
-/// The addition to a round delay, which would end just as a hedge begins.
-///
-/// If that hedge reads the new record before the first answer arrives, its write defeats the next renewal. The manual
-/// states that limit.
-const PAST_A_HEDGE: Duration = Duration::from_millis(100);
-
 /// A holder with one set of options, whose fault begins now.
 struct Cell {
     ttl: Duration,
@@ -125,8 +119,7 @@ fn a_holder_on_a_slow_store_goes_on_with_its_one_connection() {
     in_each_cell(|mut cell| {
         // Two renewals have to fit between the grant and the stop.
         let is_tight = cell.kill_after > cell.ttl / 2;
-        cell.network
-            .set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 } + PAST_A_HEDGE), NEVER);
+        cell.network.set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 }), NEVER);
         cell.renew(20).is_ok() && (is_tight || cell.network.connections() == 1)
     });
 }
@@ -154,7 +147,7 @@ fn a_holder_with_a_long_lease_goes_on_if_a_firewall_forgets_its_connections_to_a
     with_each_ttl([300, 3600], |mut cell| {
         // With less time, the first try leaves no fifth of the ttl to a hedge.
         let is_tight = cell.kill_after > cell.ttl / 2;
-        cell.network.set_weather(Weather::Slow(cell.ttl / if is_tight { 10 } else { 5 } + PAST_A_HEDGE), NEVER);
+        cell.network.set_weather(Weather::Slow(cell.ttl / if is_tight { 10 } else { 5 }), NEVER);
         cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
         cell.renew(5).is_ok()
     });
@@ -208,8 +201,7 @@ fn one_slow_renewal_does_not_delay_the_hedges_of_a_long_lease() {
 fn a_holder_with_a_long_lease_stops_to_hedge_on_a_store_that_stays_slow() {
     with_each_ttl([120, 150, 300, 600], |mut cell| {
         let is_tight = cell.kill_after > cell.ttl / 2;
-        cell.network
-            .set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 } + PAST_A_HEDGE), NEVER);
+        cell.network.set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 }), NEVER);
         let has_begun = cell.renew(3).is_ok();
         let connections = cell.network.connections();
         has_begun && cell.renew(10).is_ok() && (is_tight || cell.network.connections() == connections)
@@ -222,7 +214,7 @@ fn a_holder_with_a_long_lease_goes_on_if_its_store_is_slow_after_an_outage() {
         with_each_ttl([300, 600], move |mut cell| {
             // The first hedge is lost, and the time of a short one is not enough.
             let until = cell.renewals.due().after(Duration::from_secs(20));
-            let delay = cell.ttl / 5 + PAST_A_HEDGE;
+            let delay = cell.ttl / 5;
             cell.network.set_weather(weather(delay), NEVER);
             cell.network.cut(Cut { from: BootInstant::now(), until });
             until.after(cell.ttl / 4 + delay) > cell.stop_at() || cell.renew(3).is_ok()
@@ -294,7 +286,7 @@ fn a_success_with_a_long_lease_is_recorded_soon_after_a_short_outage() {
 #[test]
 fn a_success_with_a_long_lease_is_recorded_if_a_firewall_forgets_its_connections_to_a_slow_store() {
     with_each_ttl([300, 3600], |cell| {
-        cell.network.set_weather(Weather::Slow(cell.ttl / 5 + PAST_A_HEDGE), NEVER);
+        cell.network.set_weather(Weather::Slow(cell.ttl / 5), NEVER);
         cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now() });
         matches!(cell.lease.release(Some(&success())), Ok(Released::Freed))
     });
