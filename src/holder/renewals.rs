@@ -34,7 +34,7 @@ pub(crate) struct Renewals {
     deadline: Deadline,
     /// How long the store took for the last two renewals, or for the grant. The latest comes last.
     durations: [Duration; 2],
-    /// How long the try took that was answered last.
+    /// How long the try took that has renewed the lease last.
     answered_after: Duration,
 }
 
@@ -93,17 +93,17 @@ impl Renewals {
             return Err(Loss::Lost(NOT_IN_TIME.into()));
         }
         let deadline = &|| if is_ending() { began } else { stop_at };
-        let (own_key, ttl) = (key.clone(), self.ttl);
+        let (own_key, ttl, writes) = (key.clone(), self.ttl, send_time::Writes::default());
         let try_once = move |store: &dyn Store, within| {
-            let (renewed, sent) = send_time::of(|| store.renew(&own_key, level, ttl, within));
+            let (renewed, sent) = send_time::of(&writes, || store.renew(&own_key, level, ttl, within));
             Ok((renewed?, Deadline::of_lease(sent, ttl)))
         };
         let limits = RequestLimits::of_renewal(ttl, self.answered_after, self.answered_after.min(self.durations[0]));
         match (Request { store, limits, deadline, renews: Some(key) }).send(try_once) {
             Ok(Reply { answer: (Renewed::Until(_), deadline), sent, .. }) => {
                 self.durations = [self.latency(), BootInstant::now().since(began)];
-                self.answered_after = BootInstant::now().since(sent);
                 self.deadline = deadline;
+                self.answered_after = BootInstant::now().since(sent.min(self.last_renewal()));
                 Ok(deadline)
             }
             _ if is_ending() => Err(Loss::Released),

@@ -258,6 +258,12 @@ impl Record {
         self.queue.iter().position(|waiter| waiter.lease == id).map_or(LevelState::Gone, LevelState::Waiting)
     }
 
+    /// Returns when a level expires, if it holds the key and ends by time.
+    #[cfg(feature = "remote")]
+    pub(crate) fn end_of(&self, id: LevelId) -> Option<Timestamp> {
+        self.holders.iter().flat_map(|holder| &holder.levels).find(|level| level.id == id)?.until
+    }
+
     /// Returns whether the key has neither holders nor waiters.
     #[must_use]
     pub fn is_free(&self) -> bool {

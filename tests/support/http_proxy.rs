@@ -16,8 +16,7 @@ pub(crate) enum Kind {
     Watch,
     /// It writes the record of a key.
     Write,
-    /// It writes another object.
-    #[cfg_attr(not(feature = "s3"), expect(dead_code, reason = "only S3 has other objects"))]
+    /// It writes another object, or pretends to, in order to check the server.
     Check,
 }
 
@@ -34,6 +33,8 @@ pub(crate) enum Fate {
     Replace(u16),
     /// The server gets the request, but the proxy closes the connection.
     LoseReply,
+    /// The server gets the request, but the proxy never answers.
+    KeepReply,
     /// The server gets the request twice, and the client the second answer.
     SendTwice,
 }

@@ -68,6 +68,12 @@ impl<V> Write<'_, V> {
         self.overflow.own.is_none() && self.overflow.gone.is_empty() && !self.changes_record()
     }
 
+    /// Returns when the caller's level expires, if this write grants or extends it.
+    pub(super) fn new_end(&self) -> Option<Timestamp> {
+        let me = self.call.me?;
+        self.after.end_of(me).filter(|end| Some(*end) > self.before.current.end_of(me))
+    }
+
     /// Returns the caller and the new expiry of its liveness, if the record changes in nothing else.
     pub(in crate::store) fn liveness_renewal(&self) -> Option<(LevelId, Timestamp)> {
         let (me, before) = (self.call.me?, self.before);

@@ -76,11 +76,7 @@ impl Rationing {
         *lock(&self.last_write) = LastWrite::Taken;
         let holds = write.call.me.is_some_and(|me| matches!(write.after.standing(me), LevelState::Holding { .. }));
         self.was_holder.fetch_or(holds, Ordering::Relaxed);
-        let end_in = |record: &Record| {
-            let mut levels = record.holders.iter().flat_map(|holder| &holder.levels);
-            levels.find(|level| Some(level.id) == write.call.me)?.until
-        };
-        if let Some(end) = end_in(&write.after).filter(|end| Some(*end) > end_in(&write.before.current)) {
+        if let Some(end) = write.new_end() {
             let (mut least, ttl) = (lock(&self.least_ttl), end.since(write.before.now));
             *least = Some(least.map_or(ttl, |least| least.min(ttl)));
         }

@@ -12,7 +12,7 @@ use super::snapshot::Snapshot;
 use super::{precedence, rationing};
 use crate::clock::{self, BootInstant};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
-use crate::os::{overtime, tasks};
+use crate::os::{overtime, send_time, tasks};
 use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
 
@@ -136,6 +136,11 @@ pub(in crate::store) trait Transactions: Server {
         self.swap(connection, write)
     }
 
+    /// Checks what [`Server::swap`] checks in its answer, for a write that only a read has shown.
+    fn check_without_answer(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<(), Failure<Self>> {
+        Ok(())
+    }
+
     /// Ends the use of a connection on which a write has failed. The write may yet take effect.
     fn abandon(&self, connection: Self::Connection, write: Write<'_, Self::Version>, failure: &Failure<Self>) {
         self.put_back(connection, Some(failure), write.call.until);
@@ -247,6 +252,13 @@ fn try_once<S: Transactions + Overflow, T>(
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
     write.confirms = snapshot.is_stored && lock(&server.client().unconfirmed).contains(call.key);
+    if !S::HAS_ROW_LOCKS && is_renewed_already(&write) {
+        if let Err(failure) = server.check_without_answer(&mut connection, overtime::extend(until)) {
+            return Err(server.give_up(connection, failure, until));
+        }
+        server.put_back(connection, None, until);
+        return Ok(Transacted::Done(result));
+    }
     if write.joins_queue && !call.replaces {
         match server.admit_waiter(&mut connection, until) {
             Ok(Admission::Granted) => {}
@@ -283,6 +295,13 @@ fn try_once<S: Transactions + Overflow, T>(
         rationing::extend_liveness(&mut write);
     }
     store(server, connection, write, S::commit, started, result)
+}
+
+/// Returns whether the record shows the write of another try of the same renewal, whose answer is slow or lost.
+///
+/// A second write could take effect after that answer, and defeat the next renewal.
+fn is_renewed_already<V>(write: &Write<'_, V>) -> bool {
+    write.call.me.and_then(|me| write.before.current.end_of(me)).is_some_and(|end| send_time::adopt(end.micros()))
 }
 
 fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
@@ -322,6 +341,9 @@ fn store<S: Transactions, T>(
     let until = if S::HAS_ROW_LOCKS { call.until } else { overtime::extend(call.until) };
     let call = &Call { until, ..*call };
     let mut write = Write { call, ..write };
+    if let Some(end) = write.new_end() {
+        send_time::note_write(end.micros());
+    }
     let began = BootInstant::now();
     let swapped = send(server, &mut connection, &mut write);
     if !S::HAS_ROW_LOCKS {

@@ -58,7 +58,9 @@ impl Shared {
             let mut body = vec![0; header(&head, "content-length").and_then(|text| text.parse().ok()).unwrap_or(0)];
             requests.read_exact(&mut body)?;
             let read = if path.contains("watch=") { Kind::Watch } else { Kind::Read };
-            let kind = if method == "GET" { read } else { Kind::Write };
+            let is_check = String::from_utf8_lossy(&body).contains("dlock:doctor");
+            let write = if is_check { Kind::Check } else { Kind::Write };
+            let kind = if method == "GET" { read } else { write };
             let fate = (self.judge)(kind);
             match fate {
                 Fate::Delay(delay) => thread::sleep(delay),
@@ -80,6 +82,7 @@ impl Shared {
                 format!("HTTP/1.1 {}\r\nDate: {}\r\n", &head[0][9..], header(&head, "date").unwrap_or_default());
             match fate {
                 Fate::LoseReply => return Ok(()),
+                Fate::KeepReply => {}
                 Fate::Replace(status) => client.write_all(refusal(status).as_bytes())?,
                 _ if kind == Kind::Watch => {
                     client.write_all(format!("{start}Connection: close\r\n\r\n").as_bytes())?;

@@ -10,6 +10,7 @@ use super::{Server, curl, elements, signed};
 use crate::support::Store;
 use crate::support::address::new_prefix;
 use crate::support::http_proxy::{Fate, HttpPlace, Judge, Kind};
+use crate::support::slow::SILENCE;
 
 /// The location of a store in the bucket `locks`.
 pub(crate) struct Place {
@@ -67,6 +68,10 @@ impl HttpPlace for Place {
             }
             match (request.forward(&host), fate) {
                 (_, Fate::LoseReply) => Vec::new(),
+                (_, Fate::KeepReply) => {
+                    thread::sleep(SILENCE);
+                    Vec::new()
+                }
                 (_, Fate::Replace(status)) => refusal(status),
                 (answer, _) => answer,
             }

@@ -99,14 +99,22 @@ impl Network {
         until: BootInstant,
         write: impl FnOnce(&mut Tables) -> T + Send + 'static,
     ) -> Result<T, RequestError> {
-        if let Weather::Slow(delay) = self.weather() {
+        let weather = self.weather();
+        if let Weather::Slow(delay) | Weather::Lagging(delay, _) = weather {
             if until.left() < delay {
                 lock(&self.late).push((BootInstant::now().after(delay), Box::new(|tables| drop(write(tables)))));
                 return silence(until);
             }
             sleep(delay);
         }
-        self.request(until, write)
+        let reply = self.request(until, write);
+        if let Weather::Lagging(_, lag) = weather {
+            if until.left() < lag {
+                return silence(until);
+            }
+            sleep(lag);
+        }
+        reply
     }
 
     /// Sends a request, and waits for its reply until `until`.

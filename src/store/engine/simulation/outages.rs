@@ -39,6 +39,13 @@ impl Cell {
         self.deadline.before(self.kill_after)
     }
 
+    /// Returns when the lease ends in the store, at the latest.
+    fn end_in_store(&self) -> BootInstant {
+        let store = self.lease.store();
+        let record = store.inspect(self.lease.key()).expect("it answers").expect("the key is held");
+        BootInstant::now().after(record.end_of(self.lease.level()).expect("it ends by time").since(store.now()))
+    }
+
     /// Lets all connections die, and a new server answer as late before `end` as the manual allows.
     fn fail_over_before(&self, end: BootInstant) {
         self.network
@@ -121,6 +128,26 @@ fn a_holder_on_a_slow_store_goes_on_with_its_one_connection() {
         let is_tight = cell.kill_after > cell.ttl / 2;
         cell.network.set_weather(Weather::Slow(if is_tight { cell.ttl * 3 / 20 } else { cell.ttl / 5 }), NEVER);
         cell.renew(20).is_ok() && (is_tight || cell.network.connections() == 1)
+    });
+}
+
+#[test]
+fn a_holder_goes_on_if_slow_writes_take_effect_long_before_their_answers() {
+    for tenths in [1, 5, 9] {
+        with_each_ttl([15, 30, 120, 600], move |mut cell| {
+            let delay = if cell.kill_after > cell.ttl / 2 { cell.ttl * 3 / 20 } else { cell.ttl / 5 };
+            cell.network.set_weather(Weather::Lagging(delay * tenths / 10, delay * (10 - tenths) / 10), NEVER);
+            cell.renew(10).is_ok()
+        });
+    }
+}
+
+#[test]
+fn a_holder_whose_answer_is_lost_goes_on_and_relies_on_no_more_than_the_store_has() {
+    with_each_ttl([15, 30, 600], |mut cell| {
+        let end = cell.renewals.due().after(Duration::from_millis(100));
+        cell.network.set_weather(Weather::Lagging(Duration::ZERO, Duration::MAX), end);
+        cell.renew(1).is_ok() && cell.deadline <= cell.end_in_store() && cell.renew(3).is_ok()
     });
 }
 

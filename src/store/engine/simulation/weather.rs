@@ -12,6 +12,8 @@ pub(super) enum Weather {
     Calm,
     /// Each write takes this long.
     Slow(Duration),
+    /// Each write takes effect after the first time, and its answer comes after the second.
+    Lagging(Duration, Duration),
     /// Each new connection waits this long for its turn.
     Queue(Duration),
     /// It refuses each request, perhaps with this `Retry-After`.
@@ -34,6 +36,7 @@ impl Forecast {
             let (weather, longest) = pick(&[
                 (Weather::Slow(up_to(TTL / 5)), TTL * 3),
                 (Weather::Slow(TTL / 5), TTL * 3),
+                (Weather::Lagging(TTL / 10, TTL / 10), TTL * 3),
                 (Weather::Throttled(None), TTL / 3),
                 (Weather::Throttled(Some(up_to(TTL / 6))), TTL / 5),
                 (Weather::Full, TTL * 3),
