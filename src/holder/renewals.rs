@@ -34,8 +34,12 @@ pub(crate) struct Renewals {
     deadline: Deadline,
     /// How long the store took for the last two renewals, or for the grant. The latest comes last.
     durations: [Duration; 2],
-    /// How long the try took that has renewed the lease last.
+    /// How long the store took for the last answer.
     answered_after: Duration,
+    /// How long the store took at least for each of the last two renewals.
+    usual_latency: Duration,
+    /// Whether the last answer has only shown the write of an earlier try, so that a part of the ttl has passed.
+    is_behind: bool,
 }
 
 impl Renewals {
@@ -48,7 +52,16 @@ impl Renewals {
         granted: BootInstant,
     ) -> Self {
         let took = granted.since(deadline.moment().before(ttl));
-        Self { ttl, interval, kill_after, deadline, durations: [Duration::ZERO, took], answered_after: Duration::ZERO }
+        Self {
+            ttl,
+            interval,
+            kill_after,
+            deadline,
+            durations: [Duration::ZERO, took],
+            answered_after: Duration::ZERO,
+            usual_latency: Duration::ZERO,
+            is_behind: false,
+        }
     }
 
     fn last_renewal(&self) -> BootInstant {
@@ -65,6 +78,9 @@ impl Renewals {
     /// It is later on a slow store. So many holders ask an overloaded store less often, and those that began together spread
     /// out. The delay leaves at least half of the time for tries, and more than the store took.
     pub(crate) fn due(&self) -> BootInstant {
+        if self.is_behind {
+            return self.last_renewal();
+        }
         let [before, latest] = self.durations;
         // One slow answer is no sign of an overload. But the next answer may be as slow, so it needs that time.
         let shorter = before.min(latest);
@@ -95,16 +111,20 @@ impl Renewals {
         let deadline = &|| if is_ending() { began } else { stop_at };
         let (own_key, ttl, writes) = (key.clone(), self.ttl, send_time::Writes::default());
         let try_once = move |store: &dyn Store, within| {
-            let (renewed, sent) = send_time::of(&writes, || store.renew(&own_key, level, ttl, within));
-            Ok((renewed?, Deadline::of_lease(sent, ttl)))
+            let (renewed, counts_from) = send_time::of(&writes, || store.renew(&own_key, level, ttl, within));
+            Ok((renewed?, counts_from))
         };
-        let limits = RequestLimits::of_renewal(ttl, self.answered_after, self.answered_after.min(self.durations[0]));
+        let limits = RequestLimits::of_renewal(ttl, self.answered_after, self.usual_latency);
         match (Request { store, limits, deadline, renews: Some(key) }).send(try_once) {
-            Ok(Reply { answer: (Renewed::Until(_), deadline), sent, .. }) => {
-                self.durations = [self.latency(), BootInstant::now().since(began)];
-                self.deadline = deadline;
-                self.answered_after = BootInstant::now().since(sent.min(self.last_renewal()));
-                Ok(deadline)
+            Ok(Reply { answer: (Renewed::Until(_), counts_from), sent, .. }) => {
+                let now = BootInstant::now();
+                self.usual_latency = now.since(sent.min(counts_from)).min(self.latency());
+                self.durations = [self.latency(), now.since(began)];
+                // The wait for a lost answer is no latency, unless the renewal before was slow, too.
+                self.answered_after = now.since(sent).max(self.usual_latency);
+                self.is_behind = counts_from < sent;
+                self.deadline = Deadline::of_lease(counts_from, ttl);
+                Ok(self.deadline)
             }
             _ if is_ending() => Err(Loss::Released),
             Ok(Reply { answer: (Renewed::Revoked, _), .. }) => Err(Loss::Revoked),

@@ -16,7 +16,8 @@ pub(crate) enum Kind {
     Watch,
     /// It writes the record of a key.
     Write,
-    /// It writes another object, or pretends to, in order to check the server.
+    /// It writes another object.
+    #[cfg_attr(not(feature = "s3"), expect(dead_code, reason = "only S3 has other objects"))]
     Check,
 }
 

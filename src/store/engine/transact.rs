@@ -103,6 +103,11 @@ pub(in crate::store) trait Transactions: Server {
     /// Whether each sign of life of a waiter rewrites the record. The waiters of a long queue then give fewer.
     const HAS_COSTLY_WAITERS: bool = false;
 
+    /// Whether a read that shows a write proves as much as the answer to that write.
+    ///
+    /// It does not if the answer waits for a disk or a replica, or if dlock checks the server's clock with it.
+    const READ_PROVES_WRITE: bool = false;
+
     /// The channel of the connection that should make the changes of this process.
     const WRITER: Option<&str> = None;
 
@@ -134,11 +139,6 @@ pub(in crate::store) trait Transactions: Server {
         write: &mut Write<'_, Self::Version>,
     ) -> Result<Swapped<Self::Version>, Failure<Self>> {
         self.swap(connection, write)
-    }
-
-    /// Checks what [`Server::swap`] checks in its answer, for a write that only a read has shown.
-    fn check_without_answer(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<(), Failure<Self>> {
-        Ok(())
     }
 
     /// Ends the use of a connection on which a write has failed. The write may yet take effect.
@@ -252,13 +252,6 @@ fn try_once<S: Transactions + Overflow, T>(
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
     write.confirms = snapshot.is_stored && lock(&server.client().unconfirmed).contains(call.key);
-    if !S::HAS_ROW_LOCKS && is_renewed_already(&write) {
-        if let Err(failure) = server.check_without_answer(&mut connection, overtime::extend(until)) {
-            return Err(server.give_up(connection, failure, until));
-        }
-        server.put_back(connection, None, until);
-        return Ok(Transacted::Done(result));
-    }
     if write.joins_queue && !call.replaces {
         match server.admit_waiter(&mut connection, until) {
             Ok(Admission::Granted) => {}
@@ -282,7 +275,7 @@ fn try_once<S: Transactions + Overflow, T>(
     }
     let client = server.client();
     let pause = client.rationing.pause_in_place_of(&write, started);
-    if write.is_empty() || pause.is_some() {
+    if write.is_empty() || pause.is_some() || S::READ_PROVES_WRITE && is_renewed_already(&write) {
         // Nothing is written, so the result does not depend on the rollback.
         server.put_back(connection, None, until);
         if let Some(pause) = pause {

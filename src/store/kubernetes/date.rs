@@ -57,14 +57,6 @@ impl KubernetesBackend {
             lock(&self.date_check).reference.get_or_insert((date.shown, BootInstant::now()));
             return Ok(());
         }
-        self.check_date_by_dry_run(connection, until)
-    }
-
-    pub(super) fn check_date_by_dry_run(
-        &self,
-        connection: &mut Connection,
-        until: BootInstant,
-    ) -> Result<(), RequestError> {
         lock(&self.date_check).passed_at = None;
         let body = self.lease_for_dry_run()?.0.to_string();
         let answer = self.api.send(connection, "create", &self.api.leases("?dryRun=All"), body.as_bytes(), until)?;

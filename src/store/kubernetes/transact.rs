@@ -97,10 +97,6 @@ pub(super) fn participants(record: &Record) -> usize {
 impl Transactions for KubernetesBackend {
     const HAS_COSTLY_WAITERS: bool = true;
 
-    fn check_without_answer(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
-        self.check_date_by_dry_run(connection, until)
-    }
-
     /// Returns a backoff that leaves other clients time for a read and a write.
     fn backoff(&self, _: &Lease) -> Backoff {
         let first = (*lock(&self.latency) * 4).clamp(Duration::from_millis(10), Duration::from_secs(1));

@@ -34,6 +34,8 @@ pub(super) fn record_limit(connection: &Connection) -> usize {
 }
 
 impl Transactions for NatsBackend {
+    const READ_PROVES_WRITE: bool = true;
+
     /// Reads a key before a change. Creates a missing bucket if the settings allow it.
     fn read_to_change(&self, connection: &mut Connection, call: &Call<'_>) -> Read<Self> {
         let Call { key, until, .. } = *call;

@@ -169,6 +169,7 @@ impl S3Backend {
 
 impl Transactions for S3Backend {
     const HAS_COSTLY_WAITERS: bool = true;
+    const READ_PROVES_WRITE: bool = true;
 
     /// Returns a longer backoff than usual, because each try takes three requests and has a price.
     fn backoff(&self, _: &Version) -> Backoff {

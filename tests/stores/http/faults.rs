@@ -82,26 +82,19 @@ fn a_release_that_is_sent_twice_counts_although_the_next_read_fails(store: &Stor
     take_turns(store, &proxy.url, 1, &[], ":");
 }
 
-#[test(ci(kubernetes, s3), calm)]
+#[test(ci(s3), calm)]
 fn a_renewal_without_an_answer_counts_once_a_read_shows_it(store: &Store) {
     let proxy = faulty(store, Fate::KeepReply, |write| (2..=4).contains(&write));
-    let job = store.holding("k", &["-S", &proxy.url, "--ttl", "6"], "echo ready; cat");
+    let mut job = store.holding("k", &["-S", &proxy.url, "--ttl", "6"], "echo ready; cat");
     let writes = || proxy.requests().iter().filter(|kind| **kind == Kind::Write).count();
-    wait_for("three such renewals, and one with an answer", || writes() > 4);
+    wait_for("three such renewals, and one with an answer", || writes() > 4 || job.has_ended());
     job.finish().is(0, "", "");
 }
 
-#[test(all(kubernetes), calm)]
-fn a_renewal_without_an_answer_counts_only_after_a_check_of_the_time(store: &Store) {
-    let mut writes = 0;
-    let proxy = Proxy::before(store, move |kind| {
-        writes += usize::from(kind == Kind::Write);
-        match kind {
-            Kind::Write if writes == 2 => Fate::KeepReply,
-            Kind::Check => Fate::Refuse(500),
-            _ => Fate::Forward,
-        }
-    });
+/// Only the answer to a write shows whether its `Date` was right.
+#[test(ci(kubernetes), calm)]
+fn a_renewal_without_an_answer_does_not_count_on_kubernetes(store: &Store) {
+    let proxy = faulty(store, Fate::KeepReply, |write| write > 1);
     let mut job = store.holding("k", &["-S", &proxy.url, "--ttl", "6"], "echo ready; cat");
     assert_eq!(job.read_line(), None, "the command is stopped without being asked");
     job.finish().says(76, &["lost 'k'"]);

@@ -58,9 +58,7 @@ impl Shared {
             let mut body = vec![0; header(&head, "content-length").and_then(|text| text.parse().ok()).unwrap_or(0)];
             requests.read_exact(&mut body)?;
             let read = if path.contains("watch=") { Kind::Watch } else { Kind::Read };
-            let is_check = String::from_utf8_lossy(&body).contains("dlock:doctor");
-            let write = if is_check { Kind::Check } else { Kind::Write };
-            let kind = if method == "GET" { read } else { write };
+            let kind = if method == "GET" { read } else { Kind::Write };
             let fate = (self.judge)(kind);
             match fate {
                 Fate::Delay(delay) => thread::sleep(delay),

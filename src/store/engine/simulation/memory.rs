@@ -164,7 +164,9 @@ impl Server for MemoryBackend {
     }
 }
 
-impl Transactions for MemoryBackend {}
+impl Transactions for MemoryBackend {
+    const READ_PROVES_WRITE: bool = true;
+}
 
 impl Waits for MemoryBackend {
     type Waiting = ();

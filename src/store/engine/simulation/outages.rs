@@ -46,6 +46,12 @@ impl Cell {
         BootInstant::now().after(record.end_of(self.lease.level()).expect("it ends by time").since(store.now()))
     }
 
+    /// Lets the write of the next renewal take effect without an answer.
+    fn lose_next_answer(&self) {
+        let end = self.renewals.due().after(Duration::from_millis(100));
+        self.network.set_weather(Weather::Lagging(Duration::ZERO, Duration::MAX), end);
+    }
+
     /// Lets all connections die, and a new server answer as late before `end` as the manual allows.
     fn fail_over_before(&self, end: BootInstant) {
         self.network
@@ -145,9 +151,29 @@ fn a_holder_goes_on_if_slow_writes_take_effect_long_before_their_answers() {
 #[test]
 fn a_holder_whose_answer_is_lost_goes_on_and_relies_on_no_more_than_the_store_has() {
     with_each_ttl([15, 30, 600], |mut cell| {
-        let end = cell.renewals.due().after(Duration::from_millis(100));
-        cell.network.set_weather(Weather::Lagging(Duration::ZERO, Duration::MAX), end);
+        cell.lose_next_answer();
         cell.renew(1).is_ok() && cell.deadline <= cell.end_in_store() && cell.renew(3).is_ok()
+    });
+}
+
+#[test]
+fn a_holder_whose_answer_is_lost_has_a_whole_ttl_soon_after_its_hedge() {
+    with_each_ttl([15, 30, 600], |mut cell| {
+        cell.lose_next_answer();
+        cell.renew(1).expect("the hedge is answered");
+        let soon = BootInstant::now().after(Duration::from_millis(200));
+        cell.renew(1).is_ok() && BootInstant::now() < soon
+    });
+}
+
+#[test]
+fn a_lost_answer_does_not_delay_the_hedge_of_the_next_renewal() {
+    with_each_ttl([20, 30], |mut cell| {
+        cell.lose_next_answer();
+        cell.renew(1).expect("the hedge is answered");
+        cell.network.set_weather(Weather::Slow(Duration::from_millis(300)), NEVER);
+        cell.network.cut(Cut { from: BootInstant::now(), until: BootInstant::now().after(Duration::from_millis(100)) });
+        cell.renew(1).is_ok()
     });
 }
 

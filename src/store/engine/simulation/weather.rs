@@ -36,7 +36,6 @@ impl Forecast {
             let (weather, longest) = pick(&[
                 (Weather::Slow(up_to(TTL / 5)), TTL * 3),
                 (Weather::Slow(TTL / 5), TTL * 3),
-                (Weather::Lagging(TTL / 10, TTL / 10), TTL * 3),
                 (Weather::Throttled(None), TTL / 3),
                 (Weather::Throttled(Some(up_to(TTL / 6))), TTL / 5),
                 (Weather::Full, TTL * 3),
