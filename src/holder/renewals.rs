@@ -79,7 +79,8 @@ impl Renewals {
     /// out. The delay leaves at least half of the time for tries, and more than the store took.
     pub(crate) fn due(&self) -> BootInstant {
         if self.is_behind {
-            return self.last_renewal();
+            // After a hedge, that is usually at once. The pause keeps a holder without answers from flooding the record.
+            return self.last_renewal().after(self.interval / 2);
         }
         let [before, latest] = self.durations;
         // One slow answer is no sign of an overload. But the next answer may be as slow, so it needs that time.

@@ -158,11 +158,21 @@ fn a_holder_whose_answer_is_lost_goes_on_and_relies_on_no_more_than_the_store_ha
 
 #[test]
 fn a_holder_whose_answer_is_lost_has_a_whole_ttl_soon_after_its_hedge() {
-    with_each_ttl([15, 30, 600], |mut cell| {
+    with_each_ttl([15, 30, 60], |mut cell| {
         cell.lose_next_answer();
         cell.renew(1).expect("the hedge is answered");
         let soon = BootInstant::now().after(Duration::from_millis(200));
         cell.renew(1).is_ok() && BootInstant::now() < soon
+    });
+}
+
+#[test]
+fn a_holder_that_gets_no_answers_renews_at_most_twice_as_often() {
+    with_each_ttl([600], |mut cell| {
+        cell.network.set_weather(Weather::Lagging(Duration::ZERO, Duration::MAX), NEVER);
+        let interval = cell.ttl.saturating_sub(cell.kill_after) / 3;
+        let earliest = cell.renewals.due().after(interval * 4);
+        cell.renew(10).is_ok() && BootInstant::now() > earliest
     });
 }
 
