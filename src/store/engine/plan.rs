@@ -18,7 +18,7 @@ pub(in crate::store) struct Write<'a, V> {
     pub(in crate::store) was_in_overflow: bool,
     /// Whether the caller begins to wait, in the record or in the overflow queue.
     pub(super) joins_queue: bool,
-    /// Whether the record has to be written in any case, because the server has not confirmed the last write.
+    /// Whether the record has to be written in any case, because only the answer to a write confirms what was read.
     pub(super) confirms: bool,
 }
 

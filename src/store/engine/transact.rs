@@ -132,6 +132,11 @@ pub(in crate::store) trait Transactions: Server {
         Ok(Admission::Granted)
     }
 
+    /// Returns whether the caller may rely on its result only after a write, even if the record stays as it is.
+    fn needs_answer(&self, write: &Write<'_, Self::Version>) -> bool {
+        false
+    }
+
     /// Writes the record that [`Self::begin`] has read on this connection.
     fn commit(
         &self,
@@ -251,7 +256,8 @@ fn try_once<S: Transactions + Overflow, T>(
         Err(failure) => return Err(server.give_up(connection, failure, until)),
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
-    write.confirms = snapshot.is_stored && lock(&server.client().unconfirmed).contains(call.key);
+    write.confirms =
+        snapshot.is_stored && lock(&server.client().unconfirmed).contains(call.key) || server.needs_answer(&write);
     if write.joins_queue && !call.replaces {
         match server.admit_waiter(&mut connection, until) {
             Ok(Admission::Granted) => {}

@@ -35,7 +35,7 @@ pub(super) struct DateCheck {
 pub(super) enum Trust {
     /// It does not depend on the time, or a check was just made.
     Enough,
-    /// It sets the end of a hold, so its answer is checked.
+    /// It sets the end of a hold, or its client relies on one. So its answer is checked.
     CheckAnswer,
     /// It ends the hold or the wait of another client, so a dry run is checked before that.
     CheckFirst,
@@ -90,7 +90,7 @@ impl KubernetesBackend {
         let drops_waiters = passed_at.is_none() && others_waiting(after) < others_waiting(before);
         if drops_waiters || before.holders.iter().any(|holder| !is_mine(holder) && is_ended(holder)) {
             Trust::CheckFirst
-        } else if after.holders.iter().any(|holder| !before.holders.contains(holder)) {
+        } else if after.holders.iter().any(|holder| is_mine(holder) || !before.holders.contains(holder)) {
             Trust::CheckAnswer
         } else {
             Trust::Enough

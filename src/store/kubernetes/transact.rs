@@ -97,6 +97,12 @@ pub(super) fn participants(record: &Record) -> usize {
 impl Transactions for KubernetesBackend {
     const HAS_COSTLY_WAITERS: bool = true;
 
+    /// If `Date` is behind, a lease seems to last long enough already. The dry run that shows this may have been refused.
+    fn needs_answer(&self, Write { call, before, after, .. }: &Write<'_, Lease>) -> bool {
+        call.me.is_some_and(|me| after.standing(me) == LevelState::Holding { revoked: false })
+            && self.trust_in_date(&before.current, after, call.me) != Trust::Enough
+    }
+
     /// Returns a backoff that leaves other clients time for a read and a write.
     fn backoff(&self, _: &Lease) -> Backoff {
         let first = (*lock(&self.latency) * 4).clamp(Duration::from_millis(10), Duration::from_secs(1));

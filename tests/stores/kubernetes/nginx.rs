@@ -71,6 +71,23 @@ fn a_client_behind_a_proxy_with_a_wrong_clock_gets_no_key_and_stops_no_holder() 
     });
 }
 
+#[test(ci(kubernetes), calm)]
+fn a_wrong_clock_renews_no_lease_if_the_dry_run_is_refused() {
+    on_a_share(|store| {
+        if !has("nginx") {
+            return;
+        }
+        // A full quota gives this answer.
+        let refusal = r#"default_type application/json; if ($args ~ dryRun) { return 403 '{"kind":"Status"}'; }"#;
+        let lease = store.run(&["acquire", "lease", "--ttl", "30s"]).stdout;
+        let renew = |url: &str| store.run(&["renew", "-S", url, "lease", lease.trim(), "--ttl", "30s"]);
+        let (_behind, behind) = behind_nginx(store, -40, refusal);
+        renew(&behind).says(78, &["behind the API server"]);
+        let (_right, right) = behind_nginx(store, 0, refusal);
+        renew(&right).is(0, "", "");
+    });
+}
+
 #[test(all(kubernetes))]
 fn clients_poll_behind_a_proxy_that_holds_watches_back() {
     on_a_share(|store| {
