@@ -56,6 +56,11 @@ pub(crate) trait Goal: Send + 'static {
     /// Returns the level that is in the queue, or that the next try requests.
     fn level(&self) -> Option<(&Key, LevelId)>;
 
+    /// Returns whether the last read has left out a key, because its server did not answer.
+    fn lacks_a_key(&self) -> bool {
+        false
+    }
+
     /// Sends the next request. After an error it is sent again.
     fn try_once(&mut self, timeout: Duration) -> Result<TryResult<Self::Found>, StoreError>;
 
@@ -137,6 +142,8 @@ pub(crate) struct Wait<F = Infallible> {
     has_asked: bool,
     taken: Vec<TakenKey>,
     taken_at: BootInstant,
+    /// See [`Goal::lacks_a_key`]. The other keys may then have been read long before `taken_at`.
+    lacks_a_key: bool,
     /// What [`last_read`] has found.
     last_read: Option<TakenKey>,
     answer: Option<Answer<F>>,
@@ -170,6 +177,7 @@ impl<F> Wait<F> {
             has_asked: false,
             taken: Vec::new(),
             taken_at: BootInstant::now(),
+            lacks_a_key: false,
             last_read: None,
             answer: None,
             logged_at: None,
@@ -189,6 +197,7 @@ impl<F> Wait<F> {
                 News::Failed(error)
             }
         };
+        self.lacks_a_key = goal.lacks_a_key();
         let step = self.state.next(now, news, goal.level().is_some(), goal.store().connections().retry_after());
         if step == Step::Stop {
             return step;

@@ -109,6 +109,10 @@ impl Goal for PoolClaim {
         self.claim.as_ref()?.1.level()
     }
 
+    fn lacks_a_key(&self) -> bool {
+        self.seen.len() < self.requests.len()
+    }
+
     fn try_once(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
         let Some((key, claim)) = &mut self.claim else {
             let records = self.watch.read()?;

@@ -21,6 +21,7 @@ mod refusals;
 mod restart;
 mod ring;
 mod ring_lists;
+mod ring_pool;
 mod schedules;
 mod script;
 mod sentinel;

@@ -37,7 +37,7 @@ fn records(store: &Store, servers: &[Server]) -> Vec<BTreeSet<String>> {
 }
 
 /// Acquires one key on each server for five minutes, and returns the keys in the order of the servers.
-fn key_on_each(store: &Store, servers: &[Server]) -> Vec<String> {
+pub(super) fn key_on_each(store: &Store, servers: &[Server]) -> Vec<String> {
     let mut number = 0;
     let mut found = vec![None; servers.len()];
     while found.contains(&None) {
