@@ -36,7 +36,7 @@ impl<F> Ended<F> {
         let mut level = wait.level.take().filter(|_| wait.has_asked || wait.state.is_pending());
         let (store, answer) = (Arc::clone(&wait.store), wait.answer.take());
         let (mut taken, taken_at) = (std::mem::take(&mut wait.taken), wait.taken_at);
-        let (was_taken, lacks_a_key) = (wait.state.was_taken, wait.lacks_a_key);
+        let (was_taken, confirmed_at) = (wait.state.was_taken, wait.state.confirmed_at);
         drop(wait);
         for key in &mut taken {
             key.now = key.now.after(BootInstant::now().since(taken_at));
@@ -80,8 +80,7 @@ impl<F> Ended<F> {
                 let began = BootInstant::now();
                 let left = leave(RELEASE_TIMEOUT.min(limit.spare_time()));
                 let last_read = lock(&self.wait).last_read.take();
-                let is_in_doubt = lacks_a_key && limit.is_over(began) || limit.needs_fresh_answer(taken_at, began);
-                if last_read.is_none() && is_in_doubt {
+                if last_read.is_none() && limit.needs_fresh_answer(confirmed_at, began) {
                     check_alive(&store, left.as_ref().map(|(_, released)| released), &taken, limit)?;
                 }
                 let Some((key, released)) = left else { return Ok(Answer::Busy(taken)) };

@@ -83,15 +83,12 @@ impl WaitLimit {
         self.end().is_some_and(|end| end.after(GRACE * 2) < now)
     }
 
-    pub(super) fn is_over(&self, now: BootInstant) -> bool {
-        self.end().is_some_and(|end| end <= now)
-    }
-
     /// Returns whether `-w` is over, and the store's answer of the time `answered` is too old to show that the store is alive.
     pub(super) fn needs_fresh_answer(&self, answered: BootInstant, now: BootInstant) -> bool {
+        let Some(end) = self.end() else { return false };
         // A slower store could not answer again before the run has to leave.
         let has_time = self.slow_answer.unwrap_or_default() <= GRACE * 2;
-        has_time && self.is_over(now) && self.end().is_some_and(|end| end.since(answered) > REQUEST_TIMEOUT)
+        has_time && end <= now && end.since(answered) > REQUEST_TIMEOUT
     }
 
     /// Notes that the run gives up, and that its last try is over at the time `done`.

@@ -142,8 +142,6 @@ pub(crate) struct Wait<F = Infallible> {
     has_asked: bool,
     taken: Vec<TakenKey>,
     taken_at: BootInstant,
-    /// See [`Goal::lacks_a_key`]. The other keys may then have been read long before `taken_at`.
-    lacks_a_key: bool,
     /// What [`last_read`] has found.
     last_read: Option<TakenKey>,
     answer: Option<Answer<F>>,
@@ -177,7 +175,6 @@ impl<F> Wait<F> {
             has_asked: false,
             taken: Vec::new(),
             taken_at: BootInstant::now(),
-            lacks_a_key: false,
             last_read: None,
             answer: None,
             logged_at: None,
@@ -191,13 +188,12 @@ impl<F> Wait<F> {
         let error = result.as_ref().err().cloned();
         let news = match result {
             Ok(None) => News::Woken,
-            Ok(Some(result)) => self.note(result),
+            Ok(Some(result)) => self.note(goal, result),
             Err(error) => {
                 self.has_asked |= error.maybe_done;
                 News::Failed(error)
             }
         };
-        self.lacks_a_key = goal.lacks_a_key();
         let step = self.state.next(now, news, goal.level().is_some(), goal.store().connections().retry_after());
         if step == Step::Stop {
             return step;
@@ -213,7 +209,7 @@ impl<F> Wait<F> {
         step
     }
 
-    fn note(&mut self, result: TryResult<F>) -> News {
+    fn note(&mut self, goal: &impl Goal, result: TryResult<F>) -> News {
         self.has_asked = true;
         self.logged_at = None;
         match result {
@@ -221,7 +217,7 @@ impl<F> Wait<F> {
             TryResult::Taken(keys) => {
                 self.taken = keys;
                 self.taken_at = BootInstant::now();
-                News::Taken
+                if goal.lacks_a_key() { News::SomeTaken } else { News::Taken }
             }
             TryResult::Done(answer) => match self.answer.insert(answer) {
                 Answer::Granted(_) | Answer::Entered(..) => News::Granted,

@@ -52,6 +52,8 @@ pub(super) enum News {
     Refused,
     /// The key is busy.
     Taken,
+    /// Some keys of a pool are busy. The servers of the others have not answered.
+    SomeTaken,
     /// The store has answered, and another request has to follow at once.
     Again,
     /// A watch or a sleep is over.
@@ -99,6 +101,8 @@ pub(crate) struct State {
     is_unsettled: bool,
     /// Whether the store has found the key busy.
     pub(super) was_taken: bool,
+    /// When it has last done so.
+    pub(super) confirmed_at: BootInstant,
     crowd: Option<Crowd>,
     outage: Option<Outage>,
     /// Since when the store refuses to notify this client, although it may take its requests.
@@ -124,6 +128,7 @@ impl State {
             may_write,
             is_unsettled: false,
             was_taken: false,
+            confirmed_at: now,
             crowd: None,
             outage: None,
             watch_refused_since: None,
@@ -241,8 +246,11 @@ impl State {
     /// Returns the step after the `last` one.
     fn decide(&mut self, now: BootInstant, last: Step, news: News, retry_after: Duration) -> Step {
         let was_watching = matches!(last, Step::Watch(_));
-        if matches!(last, Step::Try(_)) && !matches!(news, News::Failed(_)) {
-            self.limit.note_latency(now.since(self.step_began));
+        let took = now.since(self.step_began);
+        // The wait for a silent server shows neither how fast the others are, nor that they still answer.
+        let has_waited_in_vain = matches!(news, News::SomeTaken) && has_timed_out(last, took);
+        if matches!(last, Step::Try(_)) && !matches!(news, News::Failed(_)) && !has_waited_in_vain {
+            self.limit.note_latency(took);
         }
         match news {
             News::Granted if self.limit.end().is_some_and(|end| end.after(GRACE) < now) => {
@@ -250,7 +258,10 @@ impl State {
                 Step::Stop
             }
             News::Granted | News::Refused => self.stop(End::Answered, now),
-            News::Taken => self.taken(now),
+            News::Taken | News::SomeTaken => {
+                self.confirmed_at = if has_waited_in_vain { self.step_began } else { now };
+                self.taken(now)
+            }
             News::Again => {
                 self.note_answer();
                 self.next_try_after(now, retry_after)
