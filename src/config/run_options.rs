@@ -179,8 +179,7 @@ fn parse_note(text: Option<String>) -> Option<String> {
     let mut note = output::redact(&typed);
     if note.len() > MAX_NOTE {
         log_warn!(NoteCut, "the note has {} bytes; dlock keeps the first {MAX_NOTE}", typed.len().max(note.len()));
-        let end = (0..=MAX_NOTE).rev().find(|end| note.is_char_boundary(*end));
-        note.truncate(end.unwrap_or_default());
+        note.truncate(note.floor_char_boundary(MAX_NOTE));
     }
     Some(note)
 }
@@ -191,7 +190,7 @@ fn parse_note(text: Option<String>) -> Option<String> {
 /// An [`ExitError`] with code 64 if it is invalid.
 pub fn pause_duration(text: &str) -> Result<Duration, ExitError> {
     let duration = flag("--for", Some(text), parse_period)?;
-    Ok(duration.map(|duration| duration.value).unwrap_or_default())
+    Ok(duration.map_or_default(|duration| duration.value))
 }
 
 /// Returns who unlocks or pauses a key, with a note on the reason.

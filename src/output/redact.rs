@@ -78,22 +78,17 @@ fn shorten_and_hide(message: &str, secrets: &BTreeSet<String>) -> String {
     if message.len() <= 2 * KEPT_END {
         return hide_in_part(message, 0..message.len(), secrets);
     }
-    let start = 0..boundary(message, KEPT_END);
-    let end = boundary(message, message.len() - KEPT_END)..message.len();
+    let start = 0..message.ceil_char_boundary(KEPT_END);
+    let end = message.ceil_char_boundary(message.len() - KEPT_END)..message.len();
     format!("{}…{}", hide_in_part(message, start, secrets), hide_in_part(message, end, secrets))
-}
-
-/// Returns the first offset from `at` on where a character begins, or else the end of the text.
-fn boundary(text: &str, at: usize) -> usize {
-    (at..text.len()).find(|at| text.is_char_boundary(*at)).unwrap_or(text.len())
 }
 
 /// Returns a part of `message` without the secrets, also those that reach beyond the part.
 fn hide_in_part(message: &str, part: Range<usize>, secrets: &BTreeSet<String>) -> String {
     let mut places: Vec<Range<usize>> = Vec::new();
     for secret in secrets {
-        let from = boundary(message, part.start.saturating_sub(secret.len()));
-        let to = boundary(message, part.end + secret.len());
+        let from = message.ceil_char_boundary(part.start.saturating_sub(secret.len()));
+        let to = message.ceil_char_boundary(part.end + secret.len());
         // Outside a URL, 'WORD@' may be a user at a host, or the end of another word. To hide it there would reveal it.
         let needs_slash = secret.ends_with('@') && !secret.contains(':');
         let starts = message[from..to].match_indices(secret).map(|(at, _)| from + at);

@@ -107,7 +107,7 @@ fn attempts(state: JobState, calendar: &Calendar, alarm: Alarm) -> Vec<String> {
     };
     let mut lines = Vec::new();
     if let Some(end) = state.due_failure() {
-        let took = end.duration_of_run().map(|took| format!(" after {}", messages::span(took))).unwrap_or_default();
+        let took = end.duration_of_run().map_or_default(|took| format!(" after {}", messages::span(took)));
         let began = calendar.format(end.began());
         let how = outcome_of(state.record, end);
         lines.push(format!("{} began on {} at {began}, and has failed{took}: {how}.", name(end.fence), end.info.host));
@@ -156,9 +156,9 @@ pub(super) fn of_output(output: &[u8]) -> String {
     // an '@' in a later line would count as a login.
     let text = String::from_utf8_lossy(output);
     let text = plain(&text.lines().map(|line| output::without_secrets(line) + "\n").collect::<String>());
-    let start = (text.len().saturating_sub(MAX_OUTPUT)..text.len()).find(|start| text.is_char_boundary(*start));
+    let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_OUTPUT));
     // The cut may have moved a tilde to the start of a line.
-    plain(&text[start.unwrap_or_default()..])
+    plain(&text[start..])
 }
 
 impl Sender {

@@ -189,8 +189,7 @@ fn early_alarm(past: Past) -> Option<Timestamp> {
         };
         next.at < last.at.after(wait) && past.month.era(last.at) == past.month.era(next.at)
     };
-    let mut pairs = past.log.alarms.windows(2).filter_map(|pair| <&[Raised; 2]>::try_from(pair).ok());
-    pairs.find(|pair| is_early(pair)).map(|[_, next]| next.at)
+    past.log.alarms.array_windows().find(|pair| is_early(pair)).map(|[_, next]| next.at)
 }
 
 fn missing_recovery(past: Past) -> Option<Timestamp> {

@@ -53,7 +53,7 @@ fn time_since_change(record: &Record, now: Timestamp) -> Option<Duration> {
 /// Returns how long the fastest of the last hand-overs took, or `None` if all took long. The next ones may then be fast.
 fn pace(record: &Record) -> Option<Duration> {
     let times: Vec<_> = (0..=PACE_HANDOVERS).map_while(|index| record.events.time_of_last(2 * index)).collect();
-    times.windows(2).map(|pair| pair[0].since(pair[1])).min().filter(|pace| *pace < QUIET)
+    times.array_windows().map(|[later, earlier]| later.since(*earlier)).min().filter(|pace| *pace < QUIET)
 }
 
 /// When a waiter reads the record again.
