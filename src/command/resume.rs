@@ -72,8 +72,7 @@ fn end(
         let by = by.clone().with_details(&Details { is_exemption, ..by.details() });
         if leases.is_empty() { Ok(()) } else { store.revoke(key, leases, true, &by).map(drop) }
     };
-    let found =
-        |key: &Key, state: Option<&KeyState>| state.map(|state| pauses_to_end(key, state, name)).unwrap_or_default();
+    let found = |key: &Key, state: Option<&KeyState>| state.map_or_default(|state| pauses_to_end(key, state, name));
     let is_long = name.is_pattern() && !named.is_empty();
     if is_long {
         // The steps below meet each error of these again, and report it.

@@ -399,7 +399,7 @@ struct Client<'a> {
 /// Returns the cells of a row in the order of the columns.
 fn row(key: &str, state: String, client: Option<Client>, rest: [Option<String>; 3]) -> [String; 9] {
     let (age, info) = client.map(|client| (client.age, client.info)).unzip();
-    let (program, note) = info.map(|info| (info.program.clone(), messages::note(info))).unwrap_or_default();
+    let (program, note) = info.map_or_default(|info| (info.program.clone(), messages::note(info)));
     let [left, lease, fence] = rest;
     let cells =
         [Some(key.to_string()), Some(state), age, info.map(ToString::to_string), left, program, note, lease, fence];

@@ -22,7 +22,7 @@ use crate::store::diagnosis::Finding;
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
 /// How long the pause lasts: 60 years, which fit the 31 bits that Kubernetes has for seconds.
-const LIFE: Duration = Duration::from_secs(60 * 365 * 86_400);
+const LIFE: Duration = Duration::from_hours(60 * 365 * 24);
 
 /// The number of hex digits in a new id.
 const DIGITS: usize = 12;

@@ -6,13 +6,13 @@ use crate::codes::log_warn;
 use crate::exit::ExitError;
 
 /// The longest duration that is accepted.
-const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const MAX_DURATION: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// The shortest ttl. A heartbeat interval must be longer than the pauses of a loaded machine.
 const MIN_TTL: Duration = Duration::from_millis(500);
 
 /// The longest time of `--once-per`. Redis keeps free keys for so long.
-pub(crate) const MAX_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+pub(crate) const MAX_PERIOD: Duration = Duration::from_hours(30 * 24);
 
 /// Parses a duration: either the format of humantime, or a plain number of seconds.
 ///
@@ -115,7 +115,7 @@ mod tests {
         let read = |text| parse_duration("--wait", text).ok();
         assert_eq!(read("0"), Some(Duration::ZERO));
         assert_eq!(read("1.5"), Some(Duration::from_millis(1500)));
-        assert_eq!(read("1h 30m"), Some(Duration::from_secs(5400)));
+        assert_eq!(read("1h 30m"), Some(Duration::from_mins(90)));
         assert_eq!(read("5 Min"), Some(Duration::from_secs(300)));
         assert_eq!(read("30S"), Some(Duration::from_secs(30)));
         assert_eq!(read(" 30 "), Some(Duration::from_secs(30)));

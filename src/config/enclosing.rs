@@ -56,7 +56,7 @@ impl EnclosingLeases {
         let entry = |entry: &str| {
             let mut parts = entry.split(',');
             let (store, key, lease) = (parts.next()?, parts.next()?, parts.next()?);
-            Some((decode(store)?, decode(key)?, LeaseId::parse(lease).ok()?)).filter(|_| parts.next().is_none())
+            parts.next().is_none().then_some((decode(store)?, decode(key)?, LeaseId::parse(lease).ok()?))
         };
         let holder = |entry: &str| {
             let (lease, process) = entry.split_once(',')?;

@@ -44,7 +44,7 @@ impl GuardPlan {
             // An enclosing run sets the variables to the store of its lock. The resource is on this machine.
             settings.store = Setting::default(StoreUrl::File(default_directory()?.0).into());
         }
-        let directory = settings.store.value.directory().map(PathBuf::from).unwrap_or_default();
+        let directory = settings.store.value.directory().map_or_default(PathBuf::from);
         let fence = match (guard.fence, env::var_os(FENCE_VARIABLE)) {
             (Some(text), _) => parse_fence("--fence", &text),
             (None, Some(text)) => parse_fence(FENCE_VARIABLE, &text),

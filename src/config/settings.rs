@@ -112,7 +112,7 @@ impl Settings {
         let accept = |file: &config_file::File| {
             file.accept.iter().map(|line| (line.value.clone(), file.location(line))).collect::<Vec<_>>()
         };
-        let accept = file.as_ref().map(accept).unwrap_or_default();
+        let accept = file.as_ref().map_or_default(accept);
         let time_zone =
             file.as_ref().and_then(|file| Some(Setting { value: file.time_zone.clone()?, from: file.origin() }));
         let time_zone = time_zone.or_else(time_zone::of_crontab);

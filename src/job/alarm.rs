@@ -84,7 +84,7 @@ impl Circumstances<'_> {
             let latest = self.timetable.calendar.occurrence_at(job.now);
             return latest.is_some_and(|latest| job.now.since(latest.time) < MARGIN / 2);
         };
-        let max_run = job.limited_attempt().map(|(_, max_run)| max_run.saturating_add(MARGIN)).unwrap_or_default();
+        let max_run = job.limited_attempt().map_or_default(|(_, max_run)| max_run.saturating_add(MARGIN));
         job.now.since(holder.granted_at) <= job.grace.max(max_run)
     }
 
@@ -122,7 +122,7 @@ fn is_within_max_run(job: JobState, due: Timestamp) -> bool {
 
 /// Returns the scheduled time that an alarm names, and why that time has no success.
 fn reason(job: JobState, due: Timestamp) -> (Timestamp, Reason) {
-    let limits = job.schedule().map(|schedule| schedule.limits).unwrap_or_default();
+    let limits = job.schedule().map_or_default(|schedule| schedule.limits);
     if job.running_attempt().is_some() {
         (due, Reason::Running)
     } else if let Some(starts) = job.due_starts().filter(|starts| limits.are_used_up(starts.count)) {

@@ -9,7 +9,7 @@ use super::{Calendar, JobState};
 use crate::model::{Neighbours, Occurrence, Starts, Timestamp};
 
 /// How far a change may move a time whose neighbours are unknown, because version 0.4.0 has stored it.
-const MAX_SHIFT: Duration = Duration::from_secs(12 * 3600);
+const MAX_SHIFT: Duration = Duration::from_hours(12);
 
 /// The latest times that the last runs of a job count for, in the calendar of one line.
 ///

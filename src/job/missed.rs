@@ -51,7 +51,7 @@ impl Missed {
         let count = counted.map_or(0, |counted| counted.get(period));
         let mut span = period.span();
         self.gaps.limit(&span, count);
-        span.end = span.end.min(counted.map(|counted| counted.until).unwrap_or_default());
+        span.end = span.end.min(counted.map_or_default(|counted| counted.until));
         if self.count_in(span.clone(), count.saturating_add(1)) > count {
             self.inexact.push(span);
         }

@@ -8,7 +8,7 @@ use super::{JobState, Line};
 use crate::model::{Fence, OwnerInfo, Timestamp};
 
 /// The shortest time between two warnings about a job.
-const QUIET: Duration = Duration::from_secs(24 * 3600);
+const QUIET: Duration = Duration::from_hours(24);
 
 /// What a loop remembers of the attempts of other hosts. By default it has read no record.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

@@ -38,7 +38,7 @@ pub(crate) struct Move {
 impl Situation<'_> {
     /// Returns the first time still to come for which the command may start.
     pub(super) fn next_run(&self) -> Option<Timestamp> {
-        let settled = self.settled_run().map(|run| run.to).unwrap_or_default();
+        let settled = self.settled_run().map_or_default(|run| run.to);
         self.timetable.calendar.next_after(settled.max(self.check.clocks.host.reading()))
     }
 

@@ -92,7 +92,7 @@ pub(super) fn missed_under(job: JobState, earlier: &EarlierSchedule) -> Option<(
         return None;
     }
     let calendar = Calendar::of_earlier(earlier)?;
-    let settled = success.map(|run| calendar.counts_for(run)).unwrap_or_default();
+    let settled = success.map_or_default(|run| calendar.counts_for(run));
     let first = calendar.times_in(earlier.first.max(settled.just_after())..last.just_after()).next()?;
     Some((calendar, first..last.just_after()))
 }

@@ -19,10 +19,10 @@ use crate::model::{Fence, HostTime, JobNote, Record, Schedule, Timestamp};
 const INTERVAL: Duration = Duration::from_secs(30);
 
 /// The time between two polls of any other job. They come in its middle, where no job is about to start.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5 * 60);
+const IDLE_INTERVAL: Duration = Duration::from_mins(5);
 
 /// How late a poll may come. A later one shows that the loop or its host was frozen.
-const MAX_DELAY: Duration = Duration::from_secs(2 * 60);
+const MAX_DELAY: Duration = Duration::from_mins(2);
 
 /// What a loop remembers between its polls of one job.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

@@ -178,7 +178,7 @@ impl<'a> Registration<'a> {
             by_hand_at: is_by_hand.then_some(job.now),
             earlier: self.earlier(due, claim.first.min(claim.present).min(job.now)),
             limits: *limits,
-            unknown: job.schedule().map(|stored| stored.unknown.clone()).unwrap_or_default(),
+            unknown: job.schedule().map_or_default(|stored| stored.unknown.clone()),
         };
         match job.schedule() {
             Some(stored) if stored.due == due && stored.counts_from() == Some(from) && !self.is_news(&schedule) => {

@@ -22,7 +22,7 @@ pub(crate) const MAX_PASSED_OVER: usize = 10_000;
 const FAILURE_HOLD: Duration = Duration::from_secs(50);
 
 /// The end of a window, in which cron may not start dlock again.
-const LAST_TICK: Duration = Duration::from_secs(10 * 60);
+const LAST_TICK: Duration = Duration::from_mins(10);
 
 /// Decides about a run with a schedule.
 pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision<'a> {
@@ -335,7 +335,7 @@ impl<'a> ScheduledRun<'a> {
             missed: missed_before.saturating_add(newly_missed),
             missed_times: missed::count(job, &open, end),
             was_overdue: false,
-            unknown: self.check.record.starts.as_ref().map(|starts| starts.unknown.clone()).unwrap_or_default(),
+            unknown: self.check.record.starts.as_ref().map_or_default(|starts| starts.unknown.clone()),
         };
         Start { starts, passes_over: open.times_in(due..end).next(), deadline: None }
     }

@@ -11,8 +11,8 @@ use crate::model::{Fence, MAX_AHEAD, Mark, MarkName, Timestamp};
 const QUIET: Duration = Duration::from_secs(3600);
 
 /// The time until the first reminder, and between further ones.
-const FIRST_REMINDER: Duration = Duration::from_secs(24 * 3600);
-const FURTHER_REMINDER: Duration = Duration::from_secs(7 * 24 * 3600);
+const FIRST_REMINDER: Duration = Duration::from_hours(24);
+const FURTHER_REMINDER: Duration = Duration::from_hours(7 * 24);
 
 /// The fence that an alarm without a failure leaves. It is below each real one.
 const NO_FAILURE: Fence = Fence(1);

@@ -10,7 +10,7 @@ use super::{JobState, Sent};
 use crate::model::{Key, Record, Timestamp};
 
 /// How long the group may have too few hosts.
-pub(crate) const SHORTAGE_GRACE: Duration = Duration::from_secs(20 * 60);
+pub(crate) const SHORTAGE_GRACE: Duration = Duration::from_mins(20);
 
 /// How long the group must have enough hosts for a recovery. A rollout has one more host for a moment.
 ///

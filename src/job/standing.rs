@@ -67,7 +67,7 @@ impl<'a> JobState<'a> {
         // A retry may come at a moved time, before the schedule counts.
         let schedule = self.schedule()?;
         let may_retry = self.due_starts().is_some_and(|starts| !schedule.limits.are_used_up(starts.count));
-        let from = self.backlog().filter(|_| !may_retry).map(|backlog| backlog.from).unwrap_or_default();
+        let from = self.backlog().filter(|_| !may_retry).map_or_default(|backlog| backlog.from);
         match self.due() {
             Some(due) if due > self.now => Some(due),
             _ => Calendar::of(schedule)?.first_from(self.now.just_after().max(from)),

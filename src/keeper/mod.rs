@@ -100,7 +100,7 @@ impl Keeper {
     pub(crate) fn warn_of_own_lease(&self, store: &dyn Store, key: &Key) {
         let pid = self.process.pid();
         // After an error, only this hint is missing.
-        let holders = store.inspect_head(key).ok().flatten().map(|record| record.holders).unwrap_or_default();
+        let holders = store.inspect_head(key).ok().flatten().map_or_default(|record| record.holders);
         if holders.iter().any(|holder| kept::is_for(holder, pid.as_raw())) {
             log_error!(Waiting, "'{key}' is held for process {pid} already; waiting until that process releases it");
         }

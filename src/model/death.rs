@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Mark, MarkName, Record, Timestamp};
 
-const SPAN: Duration = Duration::from_secs(10 * 60);
+const SPAN: Duration = Duration::from_mins(10);
 
 /// Returns the start of the first span after `time`.
 pub(crate) fn next_span(time: Timestamp) -> Timestamp {

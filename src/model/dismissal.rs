@@ -40,7 +40,7 @@ impl Record {
     /// Returns the dismissals with a further one, which gives up the times `until` a moment.
     pub(crate) fn further_dismissal(&self, until: Timestamp, now: Timestamp, by: &OwnerInfo) -> Dismissed {
         let known = self.dismissals().cloned();
-        let (mut history, unknown) = known.map(|known| (known.history, known.unknown)).unwrap_or_default();
+        let (mut history, unknown) = known.map_or_default(|known| (known.history, known.unknown));
         history.push(Dismissal {
             at: now,
             fence: self.fence,

@@ -25,8 +25,8 @@ pub(crate) struct HostReport {
 
 impl HostReport {
     /// The time between two reports of a loop.
-    pub(crate) const INTERVAL: Duration = Duration::from_secs(5 * 60);
+    pub(crate) const INTERVAL: Duration = Duration::from_mins(5);
 
     /// How long the entry of a loop outlasts its last report.
-    pub(crate) const TTL: Duration = Duration::from_secs(15 * 60);
+    pub(crate) const TTL: Duration = Duration::from_mins(15);
 }

@@ -11,7 +11,7 @@ use super::unknown::Unknown;
 use super::{Clock, Holder, LeaseId, LevelId, LevelState, Timestamp, Waiter};
 
 /// How long a record remembers a removed waiter that has not noticed it. The waiter may be frozen.
-const REMOVAL_KEPT: Duration = Duration::from_secs(86_400);
+const REMOVAL_KEPT: Duration = Duration::from_hours(24);
 
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq)]

@@ -174,7 +174,7 @@ impl Holder {
         let levels = self.levels.iter().filter(|level| !(self.entered && self.revoked && level.id == self.lease));
         let last = levels.map(|level| level.until).try_fold(None, |last, until| until.map(|u| last.max(Some(u))));
         // The minimum hold time does not apply to a revoked lease: the next waiter gets the key at once.
-        last.map(|last| last.max(self.hold_until.filter(|_| !self.revoked))).unwrap_or_default()
+        last.map_or_default(|last| last.max(self.hold_until.filter(|_| !self.revoked)))
     }
 
     pub(super) fn event(

@@ -10,7 +10,7 @@ use super::record::Record;
 use super::unknown::Unknown;
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
-pub(crate) const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
+pub(crate) const MAX_AHEAD: Duration = Duration::from_mins(5);
 
 /// The schedule of a key's job, as the last run or loop has stored it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

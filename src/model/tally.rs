@@ -176,7 +176,7 @@ impl Record {
 
     /// Returns the stored tally, unless it is damaged or an older version has forgotten the key since.
     fn valid_tally(&self) -> Option<&Tally> {
-        let forgotten = self.forgotten.map(|forgotten| forgotten.fence).unwrap_or_default();
+        let forgotten = self.forgotten.map_or_default(|forgotten| forgotten.fence);
         self.tally.as_deref().filter(|tally| tally.fence > forgotten)
     }
 

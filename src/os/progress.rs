@@ -58,7 +58,7 @@ impl Progress {
         }
         if count.next_report.left().is_zero() {
             let done = (count.done + count.in_step).min(count.total.unwrap_or(usize::MAX));
-            let total = count.total.map(|total| format!(" of {total}")).unwrap_or_default();
+            let total = count.total.map_or_default(|total| format!(" of {total}"));
             display(Some(&format!("dlock: {done}{total} keys")));
             (count.next_report, count.is_shown) = (BootInstant::now().after(INTERVAL), true);
         }

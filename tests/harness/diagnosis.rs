@@ -40,7 +40,7 @@ pub fn mark(command: &mut Command) {
 /// Returns the processes of the calling test and the ends of its servers' logs, as text for a failure.
 #[must_use]
 pub fn describe_test() -> String {
-    Attempt::current().map(|attempt| describe(&attempt)).unwrap_or_default()
+    Attempt::current().map_or_default(|attempt| describe(&attempt))
 }
 
 pub(crate) fn describe(attempt: &Attempt) -> String {

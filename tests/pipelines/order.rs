@@ -102,7 +102,7 @@ fn a_waiter_that_was_removed_while_it_was_frozen_does_not_run(store: &Store) {
     let waiter = join(store, &journal, "frozen", &[]);
     waiter.freeze();
     store.run(&["unlock", "k", "--yes", "--lease", &lease_of(store, &waiter)]).is(0, "", "");
-    assert!(store.queue("k").is_empty());
+    assert_eq!(store.queue("k"), [0; 0]);
     all_succeed([holder]);
     waiter.signal(Signal::SIGCONT);
     waiter.finish().says(75, &["removed from the queue"]);

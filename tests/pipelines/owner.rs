@@ -48,7 +48,7 @@ fn all_steps_of_an_owner_use_one_lease(store: &Store) {
     }
     as_owner(store, "renew", &[]).is(0, "", "");
     assert!(seconds_left(&as_owner(store, "check", &[])) > 3000);
-    assert!(journal.entered().is_empty());
+    assert_eq!(journal.entered(), [""; 0]);
     as_owner(store, "release", &[]).is(0, "", "");
     all_succeed([other]);
     as_owner(store, "release", &[]).says(76, &["'k' is not held by the owner 'pr'"]);

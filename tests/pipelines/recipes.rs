@@ -62,7 +62,7 @@ fn steps(recipe: &[(Value, Value)]) -> Vec<Step> {
         };
         return steps.map(step).collect();
     }
-    let owner = part("variables").map(|variables| text(&variables["DLOCK_OWNER"])).unwrap_or_default();
+    let owner = part("variables").map_or_default(|variables| text(&variables["DLOCK_OWNER"]));
     let step = |(_, job): &(Value, Value)| {
         let script = job["script"].as_array()?.iter().map(text).collect::<Vec<_>>().join("\n");
         let store_id = job["variables"]["DLOCK_STORE_ID"].as_str().map(Into::into);

@@ -50,7 +50,7 @@ const FOLDER: &str = "DLOCK_RELEASED";
 
 /// The path of the released binary. Empty if it was not built.
 static RELEASED: LazyLock<String> = LazyLock::new(|| {
-    let folder = std::env::var_os(FOLDER).map(PathBuf::from).unwrap_or_default();
+    let folder = std::env::var_os(FOLDER).map_or_default(PathBuf::from);
     let binary = folder.join("dlock");
     if binary.is_file() { binary.to_str().expect("its path is UTF-8").to_owned() } else { String::new() }
 });

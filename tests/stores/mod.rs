@@ -9,7 +9,6 @@ mod http;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 #[cfg(feature = "mysql")]
-#[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
 mod mysql;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;

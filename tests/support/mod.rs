@@ -24,7 +24,6 @@ pub(crate) mod kubernetes;
 pub(crate) mod load;
 pub(crate) mod mutex;
 #[cfg(feature = "mysql")]
-#[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
 pub(crate) mod mysql;
 #[cfg(feature = "nats")]
 pub(crate) mod nats;

@@ -193,7 +193,7 @@ impl<'a> Sending<'a> {
         let keys = [Key::of_hosts(group), lock.clone()];
         let (mut records, clocks) = retry(&self.jobs.settings, store, || records::read(store, &keys))?;
         let now = clocks.store;
-        let sent = records.remove(1).map(|record| Shortage::stored(&record, now)).unwrap_or_default();
+        let sent = records.remove(1).map_or_default(|record| Shortage::stored(&record, now));
         let Some(group) = HostGroup::of(&records.remove(0)?, now).filter(|group| message.is_needed(group, sent)) else {
             return Ok(Delivery::Needless);
         };

@@ -24,10 +24,10 @@ use crate::job::Message;
 use crate::model::{Fence, Key};
 
 /// How long the store may fail before that is an alarm.
-const LONG_OUTAGE: Duration = Duration::from_secs(5 * 60);
+const LONG_OUTAGE: Duration = Duration::from_mins(5);
 
 /// When that alarm is repeated. A store may refuse some keys for good, and further jobs may join them.
-const REMINDER: Duration = Duration::from_secs(24 * 3600);
+const REMINDER: Duration = Duration::from_hours(24);
 
 /// How long the loop looks for further lost or unstarted jobs, so that one alarm has them all.
 const SEARCH: Duration = Duration::from_secs(3);

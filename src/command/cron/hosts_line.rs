@@ -45,7 +45,7 @@ fn checksum(entries: &[Entry], variables: &[Variable]) -> u16 {
     let describe = |entry: &Entry| {
         let value_of = |name: &str| {
             let variable = variables.iter().rfind(|variable| variable.name == name && variable.line < entry.line);
-            variable.map(|variable| variable.value.to_string_lossy()).unwrap_or_default()
+            variable.map_or_default(|variable| variable.value.to_string_lossy())
         };
         let (words, command) = (entry.words.join("\0"), entry.command.to_string_lossy());
         [

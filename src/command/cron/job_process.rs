@@ -164,7 +164,7 @@ pub(in crate::command) fn run_job(args: args::Run, global: &args::Global) -> Res
             return AttemptResult::Succeeded;
         };
         log_error!(JobFailed, "'{key}' has failed after {took}: {how}{which}");
-        let output = process.output.as_ref().map(|output| alarm_text::of_output(&output.tail())).unwrap_or_default();
+        let output = process.output.as_ref().map_or_default(|output| alarm_text::of_output(&output.tail()));
         AttemptResult::Failed { fence, output }
     });
     process.end(finding, attempt, trouble);

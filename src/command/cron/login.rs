@@ -10,10 +10,10 @@ use crate::model::HostTime;
 use crate::user_file;
 
 /// The first delay, and the longest one.
-const DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(32 * 60)];
+const DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_mins(32)];
 
 /// The longest delay with `DLOCK_HOSTS`. After a repair, all hosts must be back before the first one misses the others.
-const LONGEST_IN_GROUP: Duration = Duration::from_secs(16 * 60);
+const LONGEST_IN_GROUP: Duration = Duration::from_mins(16);
 
 /// The delays since the store has last accepted the login. By default there is none.
 #[derive(Default)]

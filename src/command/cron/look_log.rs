@@ -41,7 +41,7 @@ pub(super) fn log_namesake(job: &Job, host: &str) {
 
 fn next_run(job: &Job, look: &Look) -> String {
     let calendar = &job.timetable().calendar;
-    look.next_run.map(|time| format!("; its next run is at {}", calendar.format(time))).unwrap_or_default()
+    look.next_run.map_or_default(|time| format!("; its next run is at {}", calendar.format(time)))
 }
 
 /// Logs a look whose writes are made.

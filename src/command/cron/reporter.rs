@@ -144,7 +144,7 @@ impl Reporter {
                 self.failing_since = None;
                 self.has_logged = false;
                 self.joined.retain(|group| self.report.as_ref().is_some_and(|report| report.group == *group));
-                return census.map(|census| self.learn(jobs, &census)).unwrap_or_default();
+                return census.map_or_default(|census| self.learn(jobs, &census));
             }
             Some(Err(trouble)) => self.fail(&trouble),
             None => {}

@@ -22,7 +22,7 @@ impl AcceptedFindings {
                 let is_id = !text.is_empty() && text.chars().all(|c| c.is_ascii_lowercase() || c == '-');
                 let shown = if is_id { format!("no finding '{text}'") } else { "no such finding".into() };
                 let nearest = config::nearest(text, FindingId::ALL.iter().map(|id| id.text())).filter(|_| is_id);
-                let hint = nearest.map(|id| format!("; did you mean '{id}'?")).unwrap_or_default();
+                let hint = nearest.map_or_default(|id| format!("; did you mean '{id}'?"));
                 log_warn!(UnknownFinding, "{source}: this dlock knows {shown}{hint}");
             }
             id

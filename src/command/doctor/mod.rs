@@ -233,7 +233,7 @@ impl Report {
     fn text(&self, columns: usize) -> String {
         let mut facts = Vec::new();
         for SettingOrigin { name, value, from, by } in &self.settings {
-            let by = by.map(|by| format!(", by {by}")).unwrap_or_default();
+            let by = by.map_or_default(|by| format!(", by {by}"));
             facts.push((*name, format!("{value} ({from}{by})")));
         }
         facts.extend(self.store_id.clone().map(|id| ("store_id", id)));

@@ -34,7 +34,7 @@ use crate::output::{self, Stream, Terminal};
 use crate::store::{OpenMode, Reach, StoreError};
 
 /// How far a timeline reaches back without `--since`.
-const TIMELINE_SPAN: Duration = Duration::from_secs(24 * 3600);
+const TIMELINE_SPAN: Duration = Duration::from_hours(24);
 
 /// What has happened to a key in the time that the user has asked for.
 struct Past<'a> {

@@ -12,7 +12,7 @@ use crate::command::view::picture::Activity;
 use crate::model::Timestamp;
 
 /// The distance up to which the time of day is enough.
-const NEAR: Duration = Duration::from_secs(24 * 3600);
+const NEAR: Duration = Duration::from_hours(24);
 
 /// Returns the facts about a key, the most important one first.
 ///

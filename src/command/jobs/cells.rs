@@ -8,7 +8,7 @@ use crate::command::view::{job_state, messages};
 use crate::job::{Month, Standing};
 use crate::model::{Counts, Event, EventKind, Period, RunResult, Timestamp, Unit};
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// A day of a job, in UTC.
 pub(super) struct Day {

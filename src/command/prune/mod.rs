@@ -75,7 +75,7 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
         old.into_iter().map(|(key, _)| key).collect()
     } else {
         let last_use = old.iter().map(|(_, activity)| activity.last_use).max();
-        clock::sleep(last_use.map(|at| at.after(least_age).since(store.now())).unwrap_or_default().min(least_age));
+        clock::sleep(last_use.map_or_default(|at| at.after(least_age).since(store.now())).min(least_age));
         pruning.delete(old)
     };
     pruning.report(prune, &deleted)?;

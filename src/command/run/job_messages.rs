@@ -46,7 +46,7 @@ impl JobMessages<'_> {
     /// Returns why the run is skipped.
     pub(super) fn describe(&self, cause: Cause) -> String {
         let key = self.key;
-        let own = |time: fn(Occurrence) -> Timestamp| self.format(self.occurrence.map(time).unwrap_or_default());
+        let own = |time: fn(Occurrence) -> Timestamp| self.format(self.occurrence.map_or_default(time));
         match cause {
             Cause::Done { success, next } => format!(
                 "'{key}' has succeeded for the scheduled time {}, on {}; the job is due again at {}",
@@ -122,12 +122,12 @@ impl JobMessages<'_> {
                 OtherSchedule,
                 "'{key}' has the schedule '{}' in {} here, but had '{}' in {} on {} in an earlier run; give all hosts \
                  the same schedule and zone{}{}",
-                self.calendar().map(Calendar::expression).unwrap_or_default(),
-                self.calendar().map(Calendar::zone).unwrap_or_default(),
+                self.calendar().map_or_default(Calendar::expression),
+                self.calendar().map_or_default(Calendar::zone),
                 stored.expression,
                 stored.zone,
                 stored.host,
-                next_run.map(|time| format!("; the next attempt is for {}", self.format(time))).unwrap_or_default(),
+                next_run.map_or_default(|time| format!("; the next attempt is for {}", self.format(time))),
                 if self.calendar().is_some_and(|own| own.expression() != stored.expression) {
                     format!("; if these are two jobs, {OWN_KEYS}")
                 } else {

@@ -91,7 +91,7 @@ pub(in crate::command) fn dismissal_json(dismissal: &Dismissal) -> Value {
 }
 
 fn attempt_json(attempt: &LastAttempt) -> Value {
-    let (exit, signal) = attempt.ending.map(|ending| (ending.exit, ending.signal)).unwrap_or_default();
+    let (exit, signal) = attempt.ending.map_or_default(|ending| (ending.exit, ending.signal));
     let mut object = json!({ "at": time(attempt.at), "result": attempt.result, "exit": exit, "signal": signal });
     add_ran_on(&mut object, attempt.ending);
     add(&mut object, &info(attempt.info));

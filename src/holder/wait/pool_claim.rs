@@ -43,7 +43,7 @@ impl PoolClaim {
     ) -> Self {
         let new_lease = requests.iter().map(|(_, request)| request).find(|request| !is_entry(request));
         Self {
-            terms: new_lease.map(AcquireRequest::terms).unwrap_or_default(),
+            terms: new_lease.map_or_default(AcquireRequest::terms),
             watch: PoolWatch::new(store, reopen, requests.iter().map(|(key, _)| key.clone()).collect()),
             requests: requests.into_iter().collect(),
             until: limit.until,

@@ -10,7 +10,7 @@ use crate::job::{AlarmRule, Calendar, GRACE};
 use crate::model::{Limits, Timestamp};
 
 /// The largest step of a clock.
-const MAX_STEP: Duration = Duration::from_secs(3 * 3600);
+const MAX_STEP: Duration = Duration::from_hours(3);
 
 /// The changes of the clocks in Europe, in hours after [`EPOCH`].
 const CLOCK_CHANGES: [u32; 2] = [86 * 24 + 1, 303 * 24 + 1];

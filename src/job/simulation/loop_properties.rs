@@ -17,7 +17,7 @@ use crate::model::Timestamp;
 const PROMPT: Duration = Duration::from_secs(8);
 
 /// How far a host's clock may be ahead. Beyond that, the host must start nothing for a time that the store has not reached.
-const MAX_AHEAD: Duration = Duration::from_secs(5 * 60);
+const MAX_AHEAD: Duration = Duration::from_mins(5);
 
 /// A month and its log.
 #[derive(Clone, Copy)]

@@ -11,7 +11,7 @@ use crate::model::Timestamp;
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const MINUTE: Duration = Duration::from_secs(60);
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
-pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(super) const DAY: Duration = Duration::from_hours(24);
 
 /// How far the clock of a host may be from that of the store.
 pub(super) const MAX_SKEW: Duration = Duration::from_secs(2);

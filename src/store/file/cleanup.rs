@@ -17,7 +17,7 @@ use crate::model::{Key, Record, matches};
 use crate::store::{RecordBackend as _, StoreError};
 
 /// How long the file of a free key without a schedule is kept. A job that runs once a year keeps its history.
-const KEPT: Duration = Duration::from_secs(400 * 86_400);
+const KEPT: Duration = Duration::from_hours(400 * 24);
 
 /// How long a key must be free before its file is made small. Its record is on the disk by then.
 const RECENT: Duration = Duration::from_secs(3600);

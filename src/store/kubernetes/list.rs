@@ -89,8 +89,7 @@ impl KubernetesBackend {
         let time = answer.time()?;
         self.client.clock.note_coarse(time);
         let mut items = Vec::new();
-        for lease in answer.body["items"].as_array_mut().map(std::mem::take).unwrap_or_default().into_iter().map(Lease)
-        {
+        for lease in answer.body["items"].as_array_mut().map_or_default(std::mem::take).into_iter().map(Lease) {
             match lease.key(&self.api.address) {
                 Some(key) => items.push((key, lease)),
                 None => {

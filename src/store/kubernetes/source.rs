@@ -91,7 +91,7 @@ impl Source {
     }
 
     fn no_files(&self) -> String {
-        let tried = self.paths.first().map(|path| format!(" at '{}'", path.display())).unwrap_or_default();
+        let tried = self.paths.first().map_or_default(|path| format!(" at '{}'", path.display()));
         if self.pod.is_some() && !self.is_named {
             return format!(
                 "this pod has no token of a service account in '{SERVICE_ACCOUNT}', and there is no kubeconfig; set \

@@ -89,7 +89,7 @@ pub(super) fn next_event(events: &mut Lines, until: BootInstant) -> Result<Event
         line => line?.unwrap_or_default(),
     };
     let mut event: Value = serde_json::from_slice(&line).unwrap_or_default();
-    let lease = Lease(event.get_mut("object").map(Value::take).unwrap_or_default());
+    let lease = Lease(event.get_mut("object").map_or_default(Value::take));
     Ok(match event["type"].as_str() {
         Some("ADDED" | "MODIFIED") => Event::Changed(lease),
         Some("DELETED") => Event::Deleted(lease),

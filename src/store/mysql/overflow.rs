@@ -47,7 +47,7 @@ impl Overflow for MysqlBackend {
         until: BootInstant,
     ) -> Result<Vec<Entry>, RequestError> {
         let statement = after.map_or_else(|| self.statements.overflow(key), |last| self.statements.oldest(key, last));
-        Ok(connection.execute(&[statement], until)?.first().map(|result| entries(&result.rows)).unwrap_or_default())
+        Ok(connection.execute(&[statement], until)?.first().map_or_default(|result| entries(&result.rows)))
     }
 
     fn add_entry(&self, write: &Write<'_, Version>) -> Result<bool, RequestError> {
@@ -150,7 +150,7 @@ impl MysqlBackend {
         }
         let results =
             connection.execute(&[self.statements.ahead_in_overflow(wait.key, entry, place / 4)], wait.deadline())?;
-        let entries = results.first().map(|result| entries(&result.rows)).unwrap_or_default();
+        let entries = results.first().map_or_default(|result| entries(&result.rows));
         Ok(entries.iter().filter_map(|(entry, _)| Some(overflow::waiter(entry)?.lease)).collect())
     }
 }

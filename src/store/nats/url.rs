@@ -69,7 +69,7 @@ impl Address {
 
 /// Checks the name of a bucket or of a domain, which comes from this query parameter.
 fn check_name(name: String, parameter: &str) -> Result<String, String> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || [b'-', b'_'].contains(&byte);
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     if name.is_empty() || name.len() > 64 || !name.bytes().all(is_plain) {
         return Err(format!("'{parameter}' must have 1 to 64 characters: letters, digits, '-' and '_'"));
     }

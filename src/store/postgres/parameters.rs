@@ -145,7 +145,7 @@ impl Parameters {
         let mut others: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
         let last = others.pop().unwrap_or_default();
         let variable =
-            parameter.variable.map(|variable| format!(", but {variable} is set to another value")).unwrap_or_default();
+            parameter.variable.map_or_default(|variable| format!(", but {variable} is set to another value"));
         Err(format!("'{name}' must be {} or {last}{variable}", others.join(", ")))
     }
 }

@@ -16,7 +16,7 @@ use crate::store::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepRe
 const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 
 /// How long a free key is kept, as in the scripts.
-const KEPT: Duration = Duration::from_secs(30 * 86_400);
+const KEPT: Duration = Duration::from_hours(30 * 24);
 
 /// The fields of a record that exist while the key is free.
 const KEPT_FIELDS: [&str; 20] = [
@@ -104,8 +104,9 @@ impl RedisStore {
             } else {
                 [fields, events]
             };
-            let kept = fields.chunks_exact(2).filter(|pair| KEPT_FIELDS.contains(&&*pair[0]));
-            let number = |name: &str| fields.chunks_exact(2).find(|pair| pair[0] == name)?[1].parse::<u64>().ok();
+            let (pairs, _) = fields.as_chunks();
+            let kept = pairs.iter().filter(|[name, _]| KEPT_FIELDS.contains(&name.as_str()));
+            let number = |wanted: &str| pairs.iter().find(|[name, _]| name == wanted)?[1].parse::<u64>().ok();
             if let Some(layout) = number("layout").filter(|layout| *layout > LAYOUT.into()) {
                 let message = format!("a newer dlock wrote the record of '{key}' (layout {layout}); upgrade this one");
                 return Err(RequestError::Invalid(message));
@@ -129,8 +130,8 @@ impl RedisStore {
             Value::Array(values) => values.iter().map(|value| reply::text(value).map(str::to_owned)).collect(),
             _ => None,
         };
-        let both = |replies: &[Value]| Some([texts(&replies[0])?, texts(&replies[1])?]);
-        replies.chunks_exact(2).map(|replies| both(replies).ok_or(RequestError::Protocol)).collect()
+        let both = |[fields, events]: &[Value; 2]| Some([texts(fields)?, texts(events)?]);
+        replies.as_chunks().0.iter().map(|replies| both(replies).ok_or(RequestError::Protocol)).collect()
     }
 
     fn adopt_histories(&self, by: &str, histories: &[KeyHistory]) -> Result<Outcome, RequestError> {

@@ -146,8 +146,8 @@ impl Reply {
             "busy" => {
                 clock = Some(Timestamp::from_micros(self.number(2)?));
                 let texts = (3..self.0.len()).map(|index| self.text(index)).collect::<Result<Vec<_>, _>>()?;
-                let holders =
-                    texts.chunks_exact(2).map(|pair| parse_holder(pair[0], pair[1])).collect::<Result<_, _>>()?;
+                let (pairs, _) = texts.as_chunks::<2>();
+                let holders = pairs.iter().map(|pair| parse_holder(pair[0], pair[1])).collect::<Result<_, _>>()?;
                 AcquireResult::Busy(holders, self.count(1)?)
             }
             "refused" => AcquireResult::Refused(match self.text(1)? {

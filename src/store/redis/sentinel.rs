@@ -175,7 +175,7 @@ pub(super) fn parse_master(replies: &[Value]) -> Result<NamedMaster, RequestErro
 /// Returns a field of a sentinel's reply, which is a list of names and values.
 pub(super) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a str> {
     let pairs: Vec<(&Value, &Value)> = match reply {
-        Value::Array(list) => list.chunks_exact(2).map(|pair| (&pair[0], &pair[1])).collect(),
+        Value::Array(list) => list.as_chunks().0.iter().map(|[name, value]| (name, value)).collect(),
         Value::Map(map) => map.iter().map(|(name, value)| (name, value)).collect(),
         _ => return None,
     };

@@ -96,7 +96,7 @@ impl ServerList {
     pub fn identity(&self) -> String {
         let mut names: Vec<String> = self.addresses.iter().map(Address::name).collect();
         names.sort_unstable();
-        let first = self.addresses.first().map(Address::identity).unwrap_or_default();
+        let first = self.addresses.first().map_or_default(Address::identity);
         let path = first.splitn(4, '/').nth(3).unwrap_or_default();
         format!("redis+{}://{}/{path}", self.kind, names.join(","))
     }
@@ -136,7 +136,7 @@ mod tests {
             (
                 address.name(),
                 access.user,
-                access.password.map(|password| password.expose().clone()).unwrap_or_default(),
+                access.password.map_or_default(|password| password.expose().clone()),
                 access.db,
                 prefix,
             )

@@ -20,7 +20,7 @@ use crate::store::lock;
 use crate::store::net::http::Security;
 
 /// How long before their end credentials are replaced.
-const EARLY: Duration = Duration::from_secs(5 * 60);
+const EARLY: Duration = Duration::from_mins(5);
 
 /// How long before their end dlock warns if the source may still bring new ones.
 const LATE: Duration = Duration::from_secs(60);

@@ -14,10 +14,10 @@ use crate::store::lock;
 use crate::store::net::http::Connection;
 
 /// How long a good result counts.
-const VALID: Duration = Duration::from_secs(86_400);
+const VALID: Duration = Duration::from_hours(24);
 
 /// How long one trial may take.
-const TRIAL_LIMIT: Duration = Duration::from_secs(5 * 60);
+const TRIAL_LIMIT: Duration = Duration::from_mins(5);
 
 /// The number of objects on which clients check, so that a crowd in a new place does not compete for one.
 const TRIAL_OBJECTS: u32 = 16;

@@ -14,7 +14,7 @@ use crate::store::net::tls;
 pub(super) type RequestError = error::RequestError<Reported>;
 
 /// How far the time in a signature may be from that of the server.
-const MAX_SKEW: Duration = Duration::from_secs(15 * 60);
+const MAX_SKEW: Duration = Duration::from_mins(15);
 
 /// The codes of requests that are wrong, and stay so.
 const PERMANENT: [&str; 8] = [
@@ -53,7 +53,7 @@ impl Reported {
         let skew = response.date().map(|time| Duration::from_micros(time.shown.micros()).abs_diff(wall_clock()));
         let word = |text: &str| text.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(40).collect();
         let body = start_as_text(&response.body);
-        let code: String = xml::text(&body, "Code").as_deref().map(word).unwrap_or_default();
+        let code: String = xml::text(&body, "Code").as_deref().map_or_default(word);
         let is_skewed = |skew: &Duration| *skew > MAX_SKEW || code == "RequestTimeTooSkewed";
         if let (400 | 403, Some(skew)) = (response.status, skew.filter(is_skewed)) {
             return Self::Skew(skew);

@@ -1,5 +1,7 @@
 //! What `reqsign` needs from its caller: variables, files, programs, HTTP and hashes. All of it blocks.
 
+#![expect(clippy::unused_async_trait_impl, reason = "`async` lets these methods use `?`")]
+
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

@@ -113,7 +113,7 @@ impl Server for S3Backend {
             Err(RequestError::Unchanged(_)) => None,
             Err(_) => self.read_again(connection, key, None, until).ok().flatten(),
         };
-        let found = found.map(|snapshot| snapshot.version).unwrap_or_default();
+        let found = found.map_or_default(|snapshot| snapshot.version);
         match written {
             _ if found.writes.contains(&id) => Ok(Swapped::Written(None)),
             // The answer had no `ETag`, and the object lacks the write.

@@ -177,7 +177,7 @@ fn a_job_that_never_starts_gives_an_alarm_once_no_pause_keeps_it_out(store: &Sto
     pass(&hosts, &["03:00"], &[&running]);
     wait_for("the refusals", || hosts.run(&["history"]).stdout.matches("skipped").count() >= 4);
     pass(&hosts, &["03:01"], &[&running]);
-    assert!(alarms(store).is_empty());
+    assert_eq!(alarms(store), [""; 0]);
     pass(&hosts, &["03:02"], &[&running]);
     assert_has(
         &await_alarm(store, 1),
@@ -202,7 +202,7 @@ fn a_running_attempt_gives_an_alarm_only_after_its_grace_and_its_max_run(store: 
     pass(&hosts, &["03:00"], &[&running]);
     wait_for("both jobs", || running.read("out").matches("ready").count() == 2);
     pass(&hosts, &["03:15", "03:59"], &[&running]);
-    assert!(alarms(store).is_empty());
+    assert_eq!(alarms(store), [""; 0]);
     pass(&hosts, &["04:01"], &[&running]);
     assert_has(
         &await_alarm(store, 1),
@@ -230,7 +230,7 @@ fn an_alarm_that_fails_is_tried_ever_more_rarely_in_ascii_and_even_after_a_succe
     running.await_log("'ö' has succeeded");
     fs::write(store.path("online"), "").expect("a file");
     pass(&hosts, &["03:06"], &[&running]);
-    assert!(alarms(store).is_empty());
+    assert_eq!(alarms(store), [""; 0]);
     pass(&hosts, &["03:08"], &[&running]);
     let alarm = await_alarm(store, 1);
     let text = alarm.strip_prefix("overdue ö 2025-03-01T03:00:00+00:00|").expect("the variables are as they were");
@@ -340,7 +340,7 @@ fn an_outage_gives_an_alarm_after_five_minutes_and_then_one_for_the_times_that_i
     hosts.set("03:04");
     running.signal(SIGHUP);
     running.await_count("loaded", 2);
-    assert!(alarms(store).is_empty());
+    assert_eq!(alarms(store), [""; 0]);
     hosts.set("03:06");
     assert_has(&await_alarm(store, 1), &["store dlock@web1 |", "use its store for ", "Jobs that are due: 'a', 'b'\n"]);
     for (count, time) in (3..).zip(["03:08", "09:30"]) {

@@ -84,7 +84,7 @@ fn a_dismissal_ends_an_alarm_and_alarm_after_lets_a_job_fail_for_a_while(store: 
         running.await_count("'k' has failed", count);
     }
     pass(&hosts, &["03:19"], &[&running]);
-    assert!(alarms(store).is_empty());
+    assert_eq!(alarms(store), [""; 0]);
     pass(&hosts, &["03:20"], &[&running]);
     let since = "\nIt has had no success since it was due at 2025-03-01T03:00:00+00:00.\n";
     assert_has(&await_alarm(store, 1), &["overdue k 2025-03-01T03:10", since, ": dlock dismiss k\n"]);
@@ -282,7 +282,7 @@ fn a_job_that_is_slower_than_its_schedule_is_overdue_in_no_view(store: &Store) {
     }
     // The next time is too far for this grace.
     assert_eq!(hosts.run(&["overdue", "k", "--grace", "10m"]).status.code(), Some(1));
-    assert!(alarms(store).is_empty());
+    assert_eq!(alarms(store), [""; 0]);
 }
 
 #[test(quick(file))]

@@ -76,7 +76,7 @@ fn shared_leases_expire_independently() {
     assert_eq!(record.renew(&world, lease(1), TTL), Renewed::NotYours, "its neighbour's renewal is not its own");
     assert_eq!(record.standing(lease(2)), LevelState::Holding { revoked: false });
     world.advance(TTL * 3);
-    assert!(record.seen(&world).holders.is_empty());
+    assert_eq!(record.seen(&world).holders, []);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn an_expired_lease_cannot_be_renewed_after_another_holder() {
     granted(&record.acquire(&world, &exclusive(2)));
     assert_eq!(record.release(&world, lease(2), None), Released::Freed);
     assert_eq!(record.renew(&world, lease(1), TTL), Renewed::NotYours);
-    assert!(record.holders.is_empty());
+    assert_eq!(record.holders, []);
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn a_repeated_acquire_does_not_restore_a_released_level() {
     assert_eq!(record.release(&world, lease(1), None), Released::Left);
     assert_eq!(record.acquire(&world, &outer), AcquireResult::Refused(Refusal::Lost));
     assert_eq!(record.unlock(&world, &[lease(1)], true, &OwnerInfo::default()), Unlocked { ended: 1, told: 0 });
-    assert!(record.holders.is_empty());
+    assert_eq!(record.holders, []);
 }
 
 #[test]

@@ -487,7 +487,7 @@ fn number_after_giving_up(owner: Option<&str>, reentries: &[u64]) -> Option<u64>
     assert_eq!(sequence(&check(&steps).expect("all enter").record), reentries.last().copied());
     steps.push(Step::Withdraw(Target::Live(sole())));
     let record = check(&steps).expect("no rule is broken").record;
-    assert!(record.holders.is_empty());
+    assert_eq!(record.holders, []);
     sequence(&record)
 }
 

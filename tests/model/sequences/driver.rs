@@ -166,8 +166,8 @@ impl<'a> Driver<'a> {
         if self.directory.exists() {
             let files = fs::read_dir(&self.directory).expect("it can be listed");
             for path in files.map(|file| file.expect("a file").path()).chain([self.directory.clone()]) {
-                let aged = File::open(path)
-                    .and_then(|file| file.set_modified(SystemTime::now() - Duration::from_secs(2 * 86_400)));
+                let aged =
+                    File::open(path).and_then(|file| file.set_modified(SystemTime::now() - Duration::from_hours(48)));
                 aged.expect("the test owns the file");
             }
         }
@@ -194,7 +194,7 @@ impl<'a> Driver<'a> {
             run.background.then(|| "--wait-for-background".into()),
         ];
         let line = words.into_iter().flatten().collect::<Vec<_>>().join(" ");
-        let place = parent.map(|parent| format!(" inside #{parent}")).unwrap_or_default();
+        let place = parent.map_or_default(|parent| format!(" inside #{parent}"));
         self.transcript.push(format!("#{client}{place}: dlock {line}"));
         let script = if run.background { format!("exec 3<&0; ({WORK}) <&3 &") } else { WORK.into() };
         let mut command = self.command(&line);

@@ -162,7 +162,7 @@ impl Reference {
         let client = self.new_client();
         let started: Vec<&OpenRun> = self.runs.iter().filter(|run| run.awaits.is_none()).collect();
         let parent = options.inside.and_then(|back| from_newest(started.len(), back)).map(|index| started[index]);
-        let ancestors = parent.map(|parent| [&parent.ancestors[..], &[parent.client]].concat()).unwrap_or_default();
+        let ancestors = parent.map_or_default(|parent| [&parent.ancestors[..], &[parent.client]].concat());
         // The order of several waiters would depend on their speed.
         let waits = options.waits && self.waiter().is_none();
         let run = OpenRun { client, options, ancestors, awaits: None };

@@ -74,7 +74,7 @@ fn doctor_notes_more_than_10000_old_keys_and_prune_deletes_them(store: &Store) {
     let found = note().expect("a note");
     assert!(found["severity"] == "note" && found["do"].to_string().contains("dlock prune"), "{found}");
     let report = json_of(store, &["prune", "*", "--unused-for", "30d", "--yes"]);
-    assert!(report["deleted"] == json!((1..=10_001).map(old_key).collect::<Vec<_>>()));
+    assert_eq!(report["deleted"], json!((1..=10_001).map(old_key).collect::<Vec<_>>()));
     assert_eq!((note(), json_of(store, &["status", "--all"])["keys"].as_array().map(Vec::len)), (None, Some(1)));
 }
 

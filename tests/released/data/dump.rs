@@ -71,7 +71,7 @@ pub(super) const REDIS: Dump = Dump {
                 _ => "RPUSH",
             };
             if command == "ZADD" {
-                words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+                words.as_chunks_mut::<2>().0.iter_mut().for_each(|pair| pair.swap(0, 1));
             }
             store.server().ask(&[&[command, text(content, "key")], &words[..]].concat());
         }

@@ -29,7 +29,7 @@ macro_rules! name_trait_methods {
 }
 
 #[test]
-#[expect(unused_imports, clippy::unsafe_removed_from_name, reason = "to import a name is the test")]
+#[expect(unused_imports, reason = "to import a name is the test")]
 fn public_items_and_variants_are_there() {
     name_items! {
         child: MAX_SIGNS_OF_LIFE StopReason;

@@ -42,7 +42,7 @@ fn the_time_of_a_hand_over_with_ten_waiting(store: &Store) {
         }
     });
     let times: Vec<u64> = fs::read_to_string(times).expect("a file").lines().flat_map(str::parse).collect();
-    let mut gaps: Vec<u64> = times[1..].chunks_exact(2).map(|pair| (pair[1] - pair[0]) / 1_000_000).collect();
+    let mut gaps: Vec<u64> = times[1..].as_chunks::<2>().0.iter().map(|pair| (pair[1] - pair[0]) / 1_000_000).collect();
     assert_eq!(gaps.len(), 109);
     gaps.sort_unstable();
     note(store, &format!("the median hand-over took {} ms, the longest {} ms", gaps[54], gaps[108]));

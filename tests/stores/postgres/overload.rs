@@ -43,7 +43,7 @@ fn a_holder_does_not_rely_on_a_new_connection_that_leads_nowhere() {
     let count = Arc::clone(&drops_next);
     let balancer =
         Relay::before(&near.postgres().host, PORT, Connections::default(), move |Pair { client, server }| {
-            if count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_err() {
+            if count.try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1)).is_err() {
                 pump((&client, &server), |_| Verdict::Forward);
                 pump((&server, &client), |_| Verdict::Forward);
             }

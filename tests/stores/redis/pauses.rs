@@ -35,20 +35,20 @@ fn resume_can_be_repeated_on_a_ring() {
     }
     let mut nodes = ServerList::start(REDIS, 3, &DURABLE);
     let store = Store::new().at(&nodes.url("ring", &[0, 1, 2]));
-    for down in 0..3 {
+    for (down, node) in nodes.0.iter_mut().enumerate() {
         let keys: Vec<String> = (0..24).map(|number| format!("n{down}/{number}")).collect();
         let pattern = format!("n{down}/*");
         assert!(keys[..12].iter().all(|key| try_key(&store, key) == Some(0)));
         store.run(&["pause", &pattern, "--for", "1h"]).is(0, "", "");
-        nodes.0[down].kill();
+        node.kill();
         for _ in 0..2 {
             store.run(&["resume", &pattern, "--store-timeout", "100ms"]).says(69, &["connection refused"]);
         }
-        nodes.0[down].start_again();
+        node.start_again();
         if down == 1 {
             // The only node that still has the pause misses the first request.
             crate::support::wait_for("the node to load its data", || store.run(&["status"]).stderr.is_empty());
-            nodes.0[down].ask(&["CLIENT", "PAUSE", "6000", "ALL"]);
+            node.ask(&["CLIENT", "PAUSE", "6000", "ALL"]);
         }
         store.run(&["resume", &pattern]).is(0, "", "");
         assert_eq!(keys.iter().find(|key| try_key(&store, key) != Some(0)), None);

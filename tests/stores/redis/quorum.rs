@@ -288,12 +288,11 @@ fn a_holder_survives_a_restart_of_each_node() {
         let fence = store.status("k")["fence"].to_string();
         let lease = store.run(&["acquire", "script", "--ttl", "20s"]).stdout;
         let renew = || store.run(&["renew", "script", lease.trim(), "--ttl", "20s"]).is(0, "", "");
-        for index in 0..3 {
-            nodes.0[index].kill();
-            nodes.0[index].start_again();
-            assert!(!has_lease(&nodes.0[index]));
-            let levels =
-                || nodes.0[index].record("k").values().map(|value| value.matches("until").count()).sum::<usize>();
+        for node in &mut nodes.0 {
+            node.kill();
+            node.start_again();
+            assert!(!has_lease(node));
+            let levels = || node.record("k").values().map(|value| value.matches("until").count()).sum::<usize>();
             wait_for("the renewals of both levels", || levels() == 2);
             renew();
         }

@@ -161,15 +161,15 @@ fn a_pause_works_without_the_failed_nodes() {
         assert!(store.run(&["unlock", key, "--yes"]).status.success());
     }
     store.run(&["pause", "new*", "--for", "1h"]).is(0, "", "");
-    for dead in 0..3 {
-        nodes.0[dead].kill();
+    for (dead, node) in nodes.0.iter_mut().enumerate() {
+        node.kill();
         // A new key on a live node is paused, and any other key works, whichever node is dead.
         let mut new = (0..20).map(|number| try_briefly(&store, &format!("new{dead}-{number}")));
         assert!(new.all(|done| done.stderr.contains("is paused") || done.status.code() == Some(69)));
         for (_, key) in keys.iter().enumerate().filter(|(index, _)| *index != dead) {
             try_briefly(&store, key).is(0, "in\n", "");
         }
-        nodes.0[dead].start_again();
+        node.start_again();
         store.run(&["pause", "new*", "--for", "1h"]).is(0, "", "");
     }
 }

@@ -368,7 +368,7 @@ fn concurrent_setups_never_let_two_lists_grant_the_same_key() {
                     let begun = Instant::now();
                     let looks = AtomicU64::new(random(4));
                     let keep_waiting =
-                        || looks.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+                        || looks.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
                     let done = test_ring.ring(letters, &Arc::new(lifetime)).set_up(&keep_waiting);
                     installed.fetch_add(usize::from(matches!(done, Ok(SetupOutcome::Ready))), Ordering::Relaxed);
                     // The slower the machine, the longer the others need to complete a change, and to take keys.

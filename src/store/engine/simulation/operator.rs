@@ -27,7 +27,7 @@ fn intervene(store: &RecordStore<MemoryBackend>, key: &Key) -> Result<(), StoreE
         2 => store.revoke(key, &[lease], true, &info).map(drop),
         3 => {
             // Their processes go on until the keepers have stopped them, so the key has to stay taken.
-            let holders = store.inspect(key)?.map(|record| record.holders).unwrap_or_default();
+            let holders = store.inspect(key)?.map_or_default(|record| record.holders);
             let kept: Vec<_> = holders.iter().filter(|holder| holder.has_keeper()).map(|holder| holder.lease).collect();
             store.revoke(key, &kept, false, &info).map(drop)
         }

@@ -324,7 +324,7 @@ impl Http2 {
     fn handle(&mut self, kind: u8, flags: u8, id: u32, payload: &[u8]) -> Option<()> {
         match kind {
             frame::SETTINGS if flags & flag::ACK == 0 => {
-                payload.chunks_exact(6).for_each(|setting| self.apply(setting));
+                payload.as_chunks::<6>().0.iter().for_each(|setting| self.apply(setting));
                 put_frame(frame::SETTINGS, flag::ACK, 0, &[], &mut self.unsent);
             }
             frame::PING if flags & flag::ACK == 0 => put_frame(frame::PING, flag::ACK, 0, payload, &mut self.unsent),

@@ -112,7 +112,7 @@ impl Quorum {
 
     /// Corrects all keys that the pauses of the `list` include, after a node has lacked one of them. Errors are ignored.
     pub(super) fn correct_all_keys(&self, list: &Record) {
-        let mut keys = self.list(Scope::All).map(|listing| listing.keys).unwrap_or_default();
+        let mut keys = self.list(Scope::All).map_or_default(|listing| listing.keys);
         let patterns: Vec<&str> = list.pauses().filter_map(|pause| pause.pause.as_deref()).collect();
         keys.retain(|key| *key != list.key && patterns.iter().any(|pattern| matches(pattern, key)));
         for record in self.inspect_all(&keys).into_iter().flatten().flatten().flatten() {

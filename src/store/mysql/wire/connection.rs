@@ -249,7 +249,7 @@ impl Connection {
             bytes.extend(part);
             self.sequence = self.sequence.wrapping_add(1);
             // Data that ends with a full packet is followed by an empty one.
-            rest = Some(more).filter(|_| part.len() == MAX_PACKET);
+            rest = (part.len() == MAX_PACKET).then_some(more);
         }
         Ok(self.buffered.write(&bytes, until)?)
     }

@@ -55,7 +55,7 @@ impl RedisStore {
         let (of_master, info) = self.check_server(&master, 0)?;
         found.facts.extend(of_master.facts);
         found.findings.extend(of_master.findings);
-        let replicas = info.map(|info| info.replicas()).unwrap_or_default();
+        let replicas = info.map_or_default(|info| info.replicas());
         let pairs: Vec<_> = replicas.into_iter().map(|replica| (master.clone(), replica)).collect();
         found.findings.extend(self.compare_clocks(&pairs)?);
         Ok(found)
