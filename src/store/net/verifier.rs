@@ -184,6 +184,7 @@ impl ServerCertVerifier for Verifier {
 }
 
 /// Returns the implementation of the cryptography.
+#[expect(deprecated, reason = "`ring` has no post-quantum key exchange, but the stores sign with it anyway")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -185,6 +185,7 @@ impl Api {
         let mut roots = RootCertStore::empty();
         let certificates = CertificateDer::pem_file_iter(self.authority()).map_err(io::Error::other)?;
         roots.add_parsable_certificates(certificates.flatten());
+        #[expect(deprecated, reason = "dlock is built with `ring` alone")]
         let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
         let name = ServerName::try_from(self.host.clone()).expect("an address");
         let mut stream = StreamOwned::new(ClientConnection::new(Arc::new(config), name).expect("a session"), socket);
