@@ -139,12 +139,13 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
 
 fn try_listen(events: Option<&EventSender>) -> io::Result<(PendingSignal, SignalReader)> {
     forced_exit::hand_over_signals();
-    if let Some(events) = events.filter(|_| !sys::is_ignored(SIGINT)) {
+    let handled: SigSet = FORWARDED.into_iter().chain([SIGINT]).filter(|signal| !sys::is_ignored(*signal)).collect();
+    let is_handled = |signal: &Signal| handled.contains(*signal);
+    if let Some(events) = events.filter(|_| is_handled(&SIGINT)) {
         let events = events.clone();
         // The feature `termination` of ctrlc is off, so its handler is only called for SIGINT.
         ctrlc::try_set_handler(move || events.send(Event::Signal(SIGINT))).map_err(io::Error::other)?;
     }
-    let is_handled = |signal: &Signal| !sys::is_ignored(*signal);
     let readable = FORWARDED.into_iter().chain(events.is_none().then_some(SIGINT));
     let reader = SignalReader::new(readable.filter(is_handled))?;
     // Install these handlers last, so that every signal that they note is also sent as an event.
