@@ -5,11 +5,16 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
 
+use memchr::arch::all::is_prefix;
+use memchr::memmem;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::Timestamp;
 use super::history::Event;
+
+/// What stands before the events of a record.
+const EVENTS_START: &[u8] = br#"],"events":"#;
 
 /// A list of events, oldest first.
 ///
@@ -49,6 +54,17 @@ impl EventLog {
             Some(texts) => Box::new(texts.iter().rev().filter_map(|text| serde_json::from_str(text.get()).ok())),
             None => Box::new(self.iter().rev().cloned()),
         }
+    }
+
+    /// Returns the JSON of a record without its events, if they have exactly the text of this list.
+    ///
+    /// The events are most of a record. A caller that still has them need not scan them again.
+    pub(crate) fn cut_from(&self, record: &[u8]) -> Option<Vec<u8>> {
+        // An empty list could also be a field of something else in the record.
+        let texts = self.texts.as_ref().filter(|texts| !texts.is_empty())?;
+        let list = serde_json::to_vec(texts).ok()?;
+        let (before, rest) = record.split_at(memmem::find(record, EVENTS_START)? + EVENTS_START.len());
+        is_prefix(rest, &list).then(|| [before, b"[]", &rest[list.len()..]].concat())
     }
 
     /// Adds an event, and removes the oldest ones if there are more than `max`.
@@ -159,6 +175,33 @@ mod tests {
             assert_eq!((read.len(), read[2].withdrawn, list[2].withdrawn), (3, true, false));
             assert!(serde_json::to_string(&read).expect("JSON").contains("withdrawn"));
         }
+    }
+
+    /// Returns a record as it is after reading, with the events of these numbers.
+    fn read_record(numbers: &[u64]) -> Record {
+        let mut record = Record::new(crate::model::Key::parse("k").expect("a key"));
+        numbers.iter().for_each(|number| record.push_event(event(*number)));
+        Record::decode(&record.key, &record.encode()).expect("its own text")
+    }
+
+    #[test]
+    fn known_events_are_cut_from_a_record_whose_other_parts_have_changed() {
+        let mut record = read_record(&[1, 2]);
+        let known = record.events.clone();
+        record.last_ticket += 1;
+        let cut = known.cut_from(&record.encode()).expect("the events are the same");
+        record.events = EventLog::default();
+        assert_eq!(cut, record.encode());
+    }
+
+    #[test]
+    fn other_events_are_not_cut_from_a_record() {
+        let known = read_record(&[1, 2]).events;
+        for numbers in [&[][..], &[1], &[2], &[1, 3], &[2, 1], &[1, 2, 3], &[0, 1, 2]] {
+            assert_eq!(known.cut_from(&read_record(numbers).encode()), None, "{numbers:?}");
+        }
+        let nested = br#"{"holders":[{"levels":[],"events":[]}],"events":[{}]}"#;
+        assert_eq!(read_record(&[]).events.cut_from(nested), None);
     }
 
     #[test]

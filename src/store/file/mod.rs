@@ -45,7 +45,7 @@ use super::{
 };
 use crate::clock::BootInstant;
 use crate::codes::log_warn_if_new;
-use crate::model::{Clock, Event, Holder, Key, LevelId, Record, Timestamp};
+use crate::model::{Clock, Event, EventLog, Holder, Key, LevelId, Record, Timestamp};
 use crate::store::diagnosis::Diagnosis;
 use crate::store::directory::io_error;
 
@@ -60,6 +60,8 @@ pub struct FileBackend {
     identity: String,
     liveness_locks: Mutex<HashMap<LevelId, LivenessLock>>,
     waiters: Mutex<HashMap<Key, Arc<FileWaiter>>>,
+    /// The events of the last change. A release usually finds those that its grant has written.
+    written_events: Mutex<EventLog>,
     /// Whether this process has to clean up the directory after its last change.
     may_clean_up: AtomicBool,
     /// Keeps the files of held keys from being deleted because of their age.
@@ -102,6 +104,7 @@ impl FileBackend {
             identity,
             liveness_locks: Mutex::default(),
             waiters: Mutex::default(),
+            written_events: Mutex::default(),
             ageing: OnceLock::new(),
         }
     }
@@ -239,6 +242,7 @@ impl RecordBackend for FileBackend {
         }
         touched.map_err(|error| self.key_error("touch", key, &error.into()))?;
         written?;
+        *lock_mutex(&self.written_events) = std::mem::take(&mut record.events);
         // The level was released, or it expires by time and needs this process no longer.
         if me.is_some_and(|level| record.sign_of_life(level).is_none()) {
             self.clean_up_once_a_day();

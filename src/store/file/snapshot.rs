@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 
 use super::directory::Kind;
 use super::format::{self, Content, Page};
-use super::{FileBackend, lock, micros, wall_clock};
+use super::{FileBackend, lock, lock_mutex, micros, wall_clock};
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::model::{Clock, Key, LevelId, Mode, Record, RecordError, Rest, Role, Ticket, Timestamp, Waiter};
@@ -183,12 +183,10 @@ impl FileBackend {
                 None
             }
         };
-        let (record, rest) = match (&page, near_to) {
-            (Some(page), Some(me)) => Record::decode_for(key, &page.record, me, 0),
-            (Some(page), None) => Record::decode(key, &page.record).map(|record| (record, Rest::default())),
-            (None, _) => Ok((Record::new(key.clone()), Rest::default())),
-        }
-        .map_err(|error| self.record_error(key, &error))?;
+        let (record, rest) = match &page {
+            Some(page) => self.decode(key, &page.record, near_to).map_err(|error| self.record_error(key, &error))?,
+            None => (Record::new(key.clone()), Rest::default()),
+        };
         // While leases have a TTL, the key's clock follows `CLOCK_BOOTTIME`, so that setting the wall clock does not
         // affect them.
         let wall_time = wall_clock();
@@ -220,6 +218,19 @@ impl FileBackend {
         let (generation, bytes) = page.map_or((0, Vec::new()), |page| (page.generation, page.record));
         let snapshot = Snapshot { file, now, boot, base, generation, bytes, record, rest, absent: None };
         Ok(if let Some(me) = me { snapshot.check_near(me) } else { snapshot })
+    }
+
+    /// Parses a record, or the part of it that a change by `near_to` usually depends on.
+    fn decode(&self, key: &Key, bytes: &[u8], near_to: Option<LevelId>) -> Result<(Record, Rest), RecordError> {
+        let parse = |bytes: &[u8]| match near_to {
+            Some(me) => Record::decode_for(key, bytes, me, 0),
+            None => Record::decode(key, bytes).map(|record| (record, Rest::default())),
+        };
+        let known = std::mem::take(&mut *lock_mutex(&self.written_events));
+        let Some(without_events) = known.cut_from(bytes) else { return parse(bytes) };
+        let (mut record, rest) = parse(&without_events)?;
+        record.events = known;
+        Ok((record, rest))
     }
 
     /// Checks whether a file without a valid page can be replaced.
