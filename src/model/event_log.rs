@@ -180,7 +180,9 @@ mod tests {
     /// Returns a record as it is after reading, with the events of these numbers.
     fn read_record(numbers: &[u64]) -> Record {
         let mut record = Record::new(crate::model::Key::parse("k").expect("a key"));
-        numbers.iter().for_each(|number| record.push_event(event(*number)));
+        for number in numbers {
+            record.push_event(event(*number));
+        }
         Record::decode(&record.key, &record.encode()).expect("its own text")
     }
 
