@@ -44,7 +44,7 @@ impl Expression {
         }
         let is_open = |index: usize| fields.get(index).is_some_and(|field| field.starts_with('*'));
         // For cron, a day field that begins with '*' is not given, even if it has a step.
-        let cron = parser(is_open(2) || is_open(4)).parse(&text).map_err(|_| syntax_error(&text, &fields))?;
+        let cron = parse_fields(&fields, is_open(2) || is_open(4)).ok_or_else(|| syntax_error(&text, &fields))?;
         let is_every_hour = (is_open(1) || fields.len() == 1) && cron.pattern.hours.values().len() == 24;
         let expression = Self { text, cron, is_every_hour };
         if expression.first_from(DateTime::default()).is_none() {
@@ -77,9 +77,28 @@ impl Expression {
     }
 }
 
-fn parser(needs_both_days: bool) -> CronParser {
+fn parse_fields(fields: &[&str], needs_both_days: bool) -> Option<Cron> {
+    let mut fields: Vec<String> = fields.iter().map(ToString::to_string).collect();
+    if let [_, _, _, _, weekdays] = &mut fields[..] {
+        *weekdays = weekdays.split(',').map(spell_out_weekdays).collect::<Vec<_>>().join(",");
+    }
     let builder = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
-    builder.sloppy_ranges(true).dom_and_dow(needs_both_days).build()
+    builder.sloppy_ranges(true).dom_and_dow(needs_both_days).build().parse(&fields.join(" ")).ok()
+}
+
+/// Rewrites an item of the list of weekdays so that `croner` finds the days that all versions of dlock find.
+fn spell_out_weekdays(item: &str) -> String {
+    let (days, week) = item.split_at(item.find(['#', 'L', 'l']).unwrap_or(item.len()));
+    // A final `L` means the last such day of the month, whatever stands before it: `5#2L` is `5#L`.
+    let is_last = !days.is_empty() && week.ends_with(['L', 'l']) && !week.contains(['-', '/']);
+    let week = if is_last { "#L" } else { week };
+    match days.split_once('/') {
+        // A step from one day goes on to Sunday. `croner` would end it on Saturday.
+        Some((first, step)) if first.ends_with(char::is_alphanumeric) && !first.contains('-') => {
+            format!("{first}-7/{step}{week}")
+        }
+        _ => format!("{days}{week}"),
+    }
 }
 
 /// Returns why an expression is invalid.
@@ -111,7 +130,9 @@ fn field_error(text: &str, fields: &[&str], index: usize) -> Option<String> {
     let field = *fields.get(index).filter(|_| fields.len() == FIELDS.len())?;
     let mut alone = ["*"; FIELDS.len()];
     alone[index] = field;
-    parser(false).parse(&alone.join(" ")).err()?;
+    if parse_fields(&alone, false).is_some() {
+        return None;
+    }
     let remedy = if is_jenkins_hash(field) {
         "for Jenkins's 'H', write '~' or '0~29' in the minute or the hour of a line of 'dlock cron'".into()
     } else if field.contains('~') && !field.starts_with("~/") {
@@ -125,4 +146,37 @@ fn field_error(text: &str, fields: &[&str], index: usize) -> Option<String> {
 /// Returns whether a field has the form `H`, `H/15` or `H(0-29)`.
 pub(crate) fn is_jenkins_hash(field: &str) -> bool {
     field.strip_prefix('H').is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '(', ',']))
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::date;
+
+    use super::Expression;
+
+    /// Stores keep the text of a schedule, so all versions must find the same days in it. These are those of 0.6.0.
+    #[test]
+    fn weekdays_keep_their_meaning() {
+        let cases: [(&str, &[i8]); 10] = [
+            ("5/2", &[5, 7, 12, 14, 19, 21, 26, 28]),
+            ("fri/2", &[5, 7, 12, 14, 19, 21, 26, 28]),
+            ("1/6", &[1, 7, 8, 14, 15, 21, 22, 28]),
+            ("1#1,4/3", &[1, 4, 7, 11, 14, 18, 21, 25, 28]),
+            ("2/7", &[2, 9, 16, 23]),
+            ("SUN/6", &[6, 7, 13, 14, 20, 21, 27, 28]),
+            ("5/2#L", &[26, 28]),
+            ("5L", &[26]),
+            ("5LL", &[26]),
+            ("5#2L", &[26]),
+        ];
+        for (weekday, days) in cases {
+            let expression = Expression::parse(&format!("0 0 * * {weekday}")).expect(weekday);
+            // This month begins on a Monday, and has four weeks.
+            let is_due = |day: &i8| {
+                let midnight = date(2027, 2, *day).into();
+                expression.first_from(midnight) == Some(midnight)
+            };
+            assert_eq!((1..=28).filter(is_due).collect::<Vec<_>>(), days, "{weekday}");
+        }
+    }
 }
