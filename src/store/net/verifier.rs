@@ -186,5 +186,18 @@ impl ServerCertVerifier for Verifier {
 /// Returns the implementation of the cryptography.
 #[expect(deprecated, reason = "`ring` has no post-quantum key exchange, but the stores sign with it anyway")]
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    // By default P-384 comes first, which doubles what a connection costs the server.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_cheapest_key_exchange_is_offered_first() {
+        use rustls::NamedGroup::{X25519, secp256r1, secp384r1};
+        let groups: Vec<_> = super::provider().kx_groups.iter().map(|group| group.name()).collect();
+        assert_eq!(groups, [X25519, secp256r1, secp384r1]);
+    }
 }
