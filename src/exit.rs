@@ -3,8 +3,6 @@
 use std::{fmt, io};
 
 use crate::codes::MessageCode;
-#[doc(hidden)]
-pub use crate::compat::aliases::exit::*;
 use crate::sys;
 
 /// The exit codes of dlock itself.

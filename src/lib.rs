@@ -21,7 +21,6 @@
 //! | [`config`] | resolves arguments, variables and config files into settings | all above but `crontab` |
 //! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `crontab`, `output` and `cli` |
 //! | [`command`] | implements the subcommands, one file or folder for each | all above |
-//! | `compat`: [`message_code`], and items that other modules re-export | keeps programs for released versions compiling | all but `command` and `crontab`; no module uses it |
 
 #![cfg_attr(
     not(all(
@@ -47,7 +46,6 @@ pub mod child;
 pub mod cli;
 mod codes;
 pub mod command;
-mod compat;
 pub mod config;
 mod crontab;
 #[cfg(test)]
@@ -64,7 +62,6 @@ pub mod secret;
 pub mod store;
 mod url_scheme;
 
-pub use self::compat::message_code;
 pub use self::events::{event, event_loop, joint_deadline};
 use self::os::timer;
 pub use self::os::{clock, process, signal, stdio, sys, user_file};

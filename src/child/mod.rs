@@ -38,8 +38,6 @@ pub use self::supervise::{Policy, StopReason};
 pub(crate) use self::supervisor::Supervisor;
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
-#[doc(hidden)]
-pub use crate::compat::aliases::child::*;
 use crate::event::{ChildEvent, Event, Status, SyscallError};
 use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;

@@ -11,10 +11,6 @@ mod suggestions;
 
 use clap::{Command, CommandFactory as _};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::cli::*;
-pub use crate::compat::cli::*;
-
 /// Returns whether any subcommand has an option of this name, with or without dashes before it.
 #[must_use]
 pub fn is_option(name: &str) -> bool {

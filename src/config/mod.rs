@@ -52,10 +52,6 @@ pub(crate) use self::variables::intended as intended_variable;
 use crate::cli;
 use crate::cli::args::{self, LogFormat};
 use crate::codes::log_warn;
-#[doc(hidden)]
-pub use crate::compat::aliases::config::*;
-pub use crate::compat::config::{AcquireOptions, GuardPlan, RunPlan, format, overlooked, script_lease, verbosity};
-pub use crate::compat::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::model::{Key, LeaseId};
 use crate::output::{Format, Verbosity};

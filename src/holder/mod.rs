@@ -29,8 +29,6 @@ pub(crate) use self::release::release_until;
 pub(crate) use self::request::send_briefly;
 use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::clock::{self, BootInstant, Deadline};
-#[doc(hidden)]
-pub use crate::compat::aliases::holder::*;
 use crate::event_loop::{EventLoop, EventSender};
 use crate::joint_deadline::LeaseNumber;
 use crate::model::{AcquireRequest, Fence, Grant, Holder, HostTime, Key, LeaseId, LevelId, Refusal};

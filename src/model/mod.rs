@@ -80,5 +80,3 @@ pub(crate) use self::skip_reason::SkipReason;
 pub(crate) use self::tally::{Counts, Failure, Tally};
 pub(crate) use self::terms::{Request, Terms};
 pub use self::timestamp::Timestamp;
-#[doc(hidden)]
-pub use crate::compat::aliases::model::*;

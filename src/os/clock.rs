@@ -7,8 +7,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::time_source::since_boot;
 pub(crate) use super::time_source::{fill_random, sleep};
-#[doc(hidden)]
-pub use crate::compat::aliases::clock::*;
 
 /// A point in time of `CLOCK_BOOTTIME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

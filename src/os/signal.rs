@@ -14,8 +14,6 @@ use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 
 use super::forced_exit::{self, END_REQUESTS};
-#[doc(hidden)]
-pub use crate::compat::aliases::signal::*;
 use crate::event::Event;
 use crate::event_loop::EventSender;
 use crate::sys;

@@ -18,8 +18,6 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, pthread_sigmask};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, getppid, setpgid};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::sys::*;
 use crate::event::Status;
 
 /// Signals that report a failed write: to a closed pipe, or beyond the maximum size of a file.
@@ -386,7 +384,7 @@ impl SignalState {
 
     /// Makes `command` start with these settings, and die when this process dies.
     ///
-    /// dlock itself uses `spawn`, which is faster. This is for programs that use dlock as a library.
+    /// `spawn` is faster, but needs a process with one thread.
     pub fn hand_to(self, command: &mut Command) {
         let parent = Pid::this();
         // SAFETY: between fork and exec, the closure only makes system calls. It takes no lock and does not allocate.

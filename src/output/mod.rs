@@ -33,9 +33,6 @@ pub use self::table::{Column, Fit, Line, Table};
 pub use self::terminal::{Stream, Terminal};
 pub(crate) use self::text::{ELLIPSIS, cut_in_the_middle, is_misleading};
 pub use self::text::{escape, escape_json, truncate, width, wrap};
-#[doc(hidden)]
-pub use crate::compat::aliases::output::*;
-pub use crate::compat::output::print_message;
 
 struct StderrLogger;
 

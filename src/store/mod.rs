@@ -71,6 +71,4 @@ pub use redis::{Address, RedisStore, ServerList};
 #[cfg(feature = "s3")]
 pub use s3::{S3Address, S3Backend};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::store::*;
 use crate::os::mutex::lock;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::support::ask;
 use dlock::model::{
-    AcquireRequest, Clock, Ending, EventKind, Fence, Key, LAYOUT, LeaseId, Mode, OwnerInfo, Record, RecordError, Role,
-    Ticket, Timestamp, WaitMode,
+    AcquireRequest, Clock, CommandExit, EventKind, Fence, Key, LAYOUT, LeaseId, Mode, OwnerInfo, Record, RecordError,
+    Role, Ticket, Timestamp, WaitMode,
 };
 use serde_json::{Value, json};
 
@@ -47,7 +47,7 @@ fn full() -> Record {
     for number in 1..=3 {
         record.acquire(&Still, &ask(number));
     }
-    record.release(&Still, lease(1), Some(Ending { exit: Some(3), signal: None, ..Ending::default() }));
+    record.release(&Still, lease(1), Some(CommandExit { exit: Some(3), signal: None, ..CommandExit::default() }));
     record
 }
 

@@ -38,7 +38,6 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("config", &["cli", "child", "exit", "holder", "job", "model", "output", "store"]),
     ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
     ("command", &["cli", "config", "child", "crontab", "exit", "holder", "job", "keeper", "model", "output", "store"]),
-    ("compat", &["cli", "config", "child", "exit", "holder", "model", "output", "store"]),
 ];
 
 /// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
@@ -58,8 +57,6 @@ const FOLDERS: &[&str] = &[
     "command/run",
     "command/run/dry_run",
     "command/view",
-    "compat",
-    "compat/cli",
     "config",
     "crontab",
     "events",
@@ -145,9 +142,9 @@ fn sources() -> Vec<Source> {
     found
 }
 
-/// Returns the modules that a text names as `crate::module`, without comments and re-exports of `compat`.
+/// Returns the modules that a text names as `crate::module`, without comments.
 fn imports(text: &str) -> BTreeSet<String> {
-    let is_code = |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use crate::compat::");
+    let is_code = |line: &&str| !line.trim_start().starts_with("//");
     let code: Vec<&str> = text.lines().filter(is_code).collect();
     let code = code.join("\n");
     let after = code.split("crate::").skip(1);
@@ -170,19 +167,6 @@ fn modules_import_only_what_the_architecture_allows() {
             // The simulation is a test, and runs the wait and the renewals on the engine.
             let is_simulated = source.path.starts_with("store/engine/simulation/") && import == "holder";
             assert!(is_allowed || is_simulated, "{} imports {import}", source.path);
-        }
-    }
-}
-
-/// `cli` re-exports the released types, so [`imports`] does not show their use.
-#[test]
-fn only_compat_uses_the_released_command_line() {
-    let own_items = ["args", "parser", "definition", "is_option", "self"];
-    for Source { path, text } in sources().into_iter().filter(|source| source.module() != "compat") {
-        let lines = text.lines().filter(|line| !line.starts_with("pub use crate::compat::"));
-        for rest in lines.flat_map(|line| line.split("cli::").skip(1)) {
-            let item = rest.trim_start_matches('{');
-            assert!(own_items.iter().any(|own| item.starts_with(own)), "{path} uses cli::{rest}");
         }
     }
 }

@@ -1,8 +1,6 @@
 //! The words that scripts and alerts match still exist: the codes of messages, the ids of findings, and the exit codes.
 
 use dlock::exit::Code;
-use dlock::message_code::MessageCode;
-use dlock::store::FindingId;
 
 use crate::project::manual::stable_ids;
 
@@ -31,7 +29,7 @@ const FINDING_IDS: &str = "\
     several-primaries statement-log slow-compare one-copy lost-copies late-sync unknown-sync no-bucket no-users \
     several-clusters database-full alarm faulty-version few-members one-host-in-url never-compacted table-engine";
 
-/// The codes and the ids that version 0.5.0 has added. The public enums lack them.
+/// The codes and the ids that version 0.5.0 has added.
 const MESSAGE_CODES_0_5_0: &str = "just-failed window-closed history-cut advice";
 const FINDING_IDS_0_5_0: &str = "grace-period mixed-directory";
 
@@ -43,27 +41,24 @@ const FINDING_IDS_0_6_0: &str = "old-keys shared-file-system foreign-keys direct
 
 /// Checks that each of the `released` words is among the `known` ones.
 #[track_caller]
-fn assert_all_known(released: &str, known: impl Iterator<Item = &'static str>) {
-    let known: Vec<&str> = known.collect();
+fn assert_all_known(released: &str, known: &[&str]) {
     let missing: Vec<&str> = released.split(' ').filter(|word| !known.contains(word)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]
 fn all_released_message_codes_still_exist() {
-    assert_all_known(MESSAGE_CODES, MessageCode::ALL.iter().map(|code| code.text()));
     let defined = stable_ids(include_str!("../../src/codes/message_code.rs"));
-    for added in [MESSAGE_CODES_0_5_0, MESSAGE_CODES_0_6_0] {
-        assert_all_known(added, defined.iter().copied());
+    for released in [MESSAGE_CODES, MESSAGE_CODES_0_5_0, MESSAGE_CODES_0_6_0] {
+        assert_all_known(released, &defined);
     }
 }
 
 #[test]
 fn all_released_ids_of_findings_still_exist() {
-    assert_all_known(FINDING_IDS, FindingId::ALL.iter().map(|id| id.text()));
     let defined = stable_ids(include_str!("../../src/codes/finding_id.rs"));
-    for added in [FINDING_IDS_0_5_0, FINDING_IDS_0_6_0] {
-        assert_all_known(added, defined.iter().copied());
+    for released in [FINDING_IDS, FINDING_IDS_0_5_0, FINDING_IDS_0_6_0] {
+        assert_all_known(released, &defined);
     }
 }
 

@@ -1,42 +1,21 @@
 //! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8), 0.4.0 (1f495ab),
-//! 0.5.0 (dc09f29) and 0.6.0 (dbe2ec7): their data, their command lines and their public Rust items.
+//! 0.5.0 (dc09f29) and 0.6.0 (dbe2ec7): their data and their command lines.
 //!
 //! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it.
 //! `tests/run --all released` runs the tests of that release against the new binary.
-//!
-//! # Public Rust items
-//!
-//! `tests/released/api.rs` compiles only while the public items of 0.6.0 are unchanged. It does not notice a new major
-//! version of a dependency whose types are in a signature, or the loss of `Unpin`, of `UnwindSafe`, or of `Send` in an
-//! `impl Trait`.
-//!
-//! - A public struct gets no field, a public enum no variant, and a public trait no required method.
-//! - A type that has to grow gets a private successor, and the released type converts to it in one place. Do not put new
-//!   facts into `unknown`, or give a variant a second meaning, to keep a public type as it is.
-//! - Two types pass through the public trait `Store`, so a successor would double that trait. Each is decoded in one place:
-//!   the stored facts of a request in `src/model/details.rs`, and `StoreError::refused` in `StoreError::rejection`.
-//! - New options and verbs go into `src/cli/`, and the codes of new messages and findings into `src/codes/`. Both are private.
-//! - A new item is private unless a user needs it.
 //!
 //! # After a release
 //!
 //! 1. Name its commit in `tests/released/build`, and its seed in `tests/released/run`. Empty the lists `changed` and
 //!    `reworded.sed` beside them, apart from the line with the number of the new version.
-//! 2. Run `tests/released/write-api`. Do that only while today's `api.rs` compiles.
-//! 3. Add its new kinds of data to `tests/released/data/write.rs`, and its version to `tests/released/data.rs`. Then run
+//! 2. Add its new kinds of data to `tests/released/data/write.rs`, and its version to `tests/released/data.rs`. Then run
 //!    `DLOCK_RELEASED=$(tests/released/build) tests/run write_dumps --ignored`.
-//! 4. Add its new flags, URLs, codes and JSON documents to the other files there.
+//! 3. Add its new flags, URLs, codes and JSON documents to the other files there.
 
-// A build without a kind of store has fewer items.
-#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "mysql", feature = "nats"))]
-#[cfg(all(feature = "postgres", feature = "redis", feature = "s3"))]
-mod api;
 mod binary;
 mod command_lines;
 mod data;
 mod ids;
-#[cfg(all(feature = "etcd", feature = "nats", feature = "postgres", feature = "redis"))]
-mod names;
 mod urls;
 mod versions;
 

@@ -1,7 +1,6 @@
 //! The result of [`Store::examine`](crate::store::Store::examine), as version 0.4.0 has released it.
 //!
-//! Its ids cannot grow. So dlock itself uses the types of [`diagnosis`], and converts them for other crates. These types
-//! are not in `src/compat/`, because the traits of a store name them.
+//! Its ids cannot grow. So dlock itself uses the types of [`diagnosis`], and converts them for other crates.
 
 use super::diagnosis::{self, Severity};
 use crate::codes::{self, released_ids};

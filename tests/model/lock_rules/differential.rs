@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Ending, Fence, Holder, Key, LeaseId, Level, MAX_EVENTS, OwnerInfo, Record,
+    AcquireRequest, AcquireResult, CommandExit, Fence, Holder, Key, LeaseId, Level, MAX_EVENTS, OwnerInfo, Record,
     Timestamp, WAITER_TTL, WaitMode, Waiter,
 };
 use dlock::store::{RecordBackend, Store};
@@ -132,7 +132,7 @@ fn from_json<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
 }
 
 /// Returns the ways in which a scheduled run can end.
-fn endings() -> [Option<Ending>; 4] {
+fn endings() -> [Option<CommandExit>; 4] {
     let scheduled = json!({ "time": 1_700_000_000_000_001_u64, "next": 1_700_000_060_000_001_u64 });
     let ending = |exit| from_json(json!({ "exit": exit, "once_per": true, "scheduled": scheduled }));
     [None, ending(0), ending(3), from_json(json!({ "exit": 127, "not_started": true, "scheduled": scheduled }))]
@@ -220,7 +220,7 @@ fn results(store: &dyn Store, key: &Key, transition: &Transition, tickets: Ticke
             (text(result), text(&store.renew(key, *level, *ttl, WITHIN).expect("it answers")))
         }
         Operation::Release(level, result) => {
-            (text(result), text(&store.release(key, *level, Some(Ending::default()), WITHIN).expect("it answers")))
+            (text(result), text(&store.release(key, *level, Some(CommandExit::default()), WITHIN).expect("it answers")))
         }
         Operation::Unlock(leases, force, result) => {
             (text(result), text(&store.revoke(key, leases, *force, &operator()).expect("it answers")))

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Ending, Fence, FenceCheck, Grant, Key, LeaseId, LevelState, Mode, OFFER, OFFERS,
-    OwnerInfo, Record, Refusal, Released, Renewed, Timestamp, Unlocked, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Grant, Key, LeaseId, LevelState, Mode, OFFER,
+    OFFERS, OwnerInfo, Record, Refusal, Released, Renewed, Timestamp, Unlocked, WaitMode,
 };
 
 use super::world::World;
@@ -307,7 +307,7 @@ fn min_hold_does_not_apply_if_the_command_never_ran() {
     assert!(matches!(record.acquire(&world, &request), AcquireResult::Granted(_)));
     assert_eq!(record.release(&world, request.level, None), Released::Freed);
     assert!(matches!(record.acquire(&world, &request), AcquireResult::Granted(_)));
-    assert_eq!(record.release(&world, request.level, Some(Ending::default())), Released::Cooling);
+    assert_eq!(record.release(&world, request.level, Some(CommandExit::default())), Released::Cooling);
 }
 
 #[test]

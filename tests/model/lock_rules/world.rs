@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Clock, Ending, EventKind, Fence, Forgotten, Holder, LeaseId, LevelId, OFFER,
+    AcquireRequest, AcquireResult, Clock, CommandExit, EventKind, Fence, Forgotten, Holder, LeaseId, LevelId, OFFER,
     OwnerInfo, Pause, Record, Released, Renewed, Role, Ticket, Timestamp, Unlocked,
 };
 
@@ -102,7 +102,7 @@ impl World {
 
     pub(crate) fn release(&self, record: &mut Record, level: LevelId) -> Transition {
         let before = record.clone();
-        let result = record.release(self, level, Some(Ending::default()));
+        let result = record.release(self, level, Some(CommandExit::default()));
         Transition::new(self.clone(), before, Operation::Release(level, result), record)
     }
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use dlock::model::{AcquireRequest, AcquireResult, Ending, Key, LeaseId, OwnerInfo, Released, Renewed};
+use dlock::model::{AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, OwnerInfo, Released, Renewed};
 use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
 
 use super::BOUNDED;
@@ -191,7 +191,7 @@ fn acquire_and_release(store: &Store, times: u32) {
         };
         assert!(matches!(table.acquire(&key, &ask, WITHIN), Ok(AcquireResult::Granted(_))));
         assert!(matches!(table.renew(&key, lease, WITHIN, WITHIN), Ok(Renewed::Until(_))));
-        let ending = Some(Ending { exit: Some(0), ..Ending::default() });
+        let ending = Some(CommandExit { exit: Some(0), ..CommandExit::default() });
         assert_eq!(table.release(&key, lease, ending, WITHIN).expect("the server answers"), Released::Freed);
     }
 }

@@ -2,16 +2,13 @@
 //! other process may see a password.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use dlock::cli::{self, Asked};
-use dlock::config::Settings;
 use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, OwnerInfo, Released, WaitMode};
-use dlock::store::{Address, Changed, ErrorKind, RedisStore, Scope, Store as _, StoreError, Url, WaitFor};
+use dlock::store::{Address, Changed, ErrorKind, RedisStore, Scope, Store as _, StoreError, StoreUrl, WaitFor};
 use redis::Commands as _;
 
 use crate::support::programs::installed;
@@ -420,14 +417,10 @@ fn no_message_contains_a_password_from_a_file() {
 #[test]
 fn no_debug_output_contains_a_password() {
     let text = format!("redis://bob:{SECRET}@h/1?prefix=p");
-    let url = Url::parse(&text, "/".as_ref()).expect("a URL");
+    let url = StoreUrl::parse(&text, "/".as_ref()).expect("a URL");
     let address = Address::parse(&text, "/".as_ref()).expect("a URL");
     let store = RedisStore::new(&address, WITHIN);
-    let args = ["dlock", "--store", &text, "status"].map(OsString::from);
-    let Ok(Asked::Verb(cli)) = cli::parse(&args) else { panic!("these are good arguments") };
-    let settings = Settings::read(&cli.global).unwrap_or_else(|failure| panic!("{failure:?}"));
-    for shown in [format!("{url:#?}"), format!("{address:?} {address}"), format!("{store:?}"), format!("{settings:?}")]
-    {
+    for shown in [format!("{url:#?}"), format!("{address:?} {address}"), format!("{store:?}")] {
         assert!(shown.contains('h') && !shown.contains(SECRET), "{shown}");
     }
     assert!(!store.identity().contains(SECRET) && !store.describe().contains(SECRET));

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, Ending, Fence, Key, MAX_CLOCK_SKEW, Proposal, Record, Timestamp, WAITER_TTL, WaitMode,
+    AcquireRequest, CommandExit, Fence, Key, MAX_CLOCK_SKEW, Proposal, Record, Timestamp, WAITER_TTL, WaitMode,
 };
 use dlock::store::{Address, RedisStore, Store, Voter};
 use proptest::prelude::*;
@@ -128,7 +128,7 @@ fn votes_agree(sequences: &impl Strategy<Value = (Vec<Terms>, Vec<Poll>)>, cases
                     (text(&record.renew(&now, lease(*who), ttl)), text(&answer))
                 }
                 Poll::Release(who) => {
-                    let ending = Some(Ending::default());
+                    let ending = Some(CommandExit::default());
                     let answer = store.release(&key, lease(*who), ending.clone(), WITHIN).expect("the server answers");
                     (text(&record.release(&now, lease(*who), ending)), text(&answer))
                 }
@@ -224,7 +224,7 @@ fn lua_and_model_agree_on_months_with_a_clock_that_jumps_and_uncounted_leases() 
             now = now.moved(jump.rem_euclid(500_000));
             store.set_clock(Some(now));
             if exit.is_some() {
-                let ending = Some(Ending { exit, ..Ending::default() });
+                let ending = Some(CommandExit { exit, ..CommandExit::default() });
                 record.release(&now, request.level, ending.clone());
                 store.release(&key, request.level, ending, WITHIN).expect("it answers");
             }

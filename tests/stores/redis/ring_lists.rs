@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Ending, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
     Renewed, Timestamp, Unlocked,
 };
 use dlock::store::{
@@ -139,7 +139,7 @@ impl Store for MortalNode {
         &self,
         key: &Key,
         level: LevelId,
-        end: Option<Ending>,
+        end: Option<CommandExit>,
         within: Duration,
     ) -> Result<Released, StoreError> {
         self.with_current_time().release(key, level, end, within)
