@@ -1,23 +1,41 @@
-//! The work that a command has left behind, which `--wait-for-background` treats like the command.
+//! The processes that a command has left behind, while the run waits for them.
 //!
-//! The children of the guardian stand for this work. Each of them is responsible for its own children, as the command
-//! was.
+//! With `--wait-for-background`, the children of the guardian take the place of the command. Each of them is responsible for its
+//! own children, as the command was.
 
 use std::collections::BTreeSet;
 use std::mem;
+use std::time::Duration;
 
 use nix::libc;
 use nix::sys::signal::Signal::{self, SIGUSR1, SIGUSR2};
 use nix::unistd::Pid;
 
-use super::process_tree;
+use super::group_signals::COPIED;
+use super::process_tree::Descendants;
+use crate::clock::BootInstant;
 use crate::event::Status;
-use crate::process::{SignalMask, read_proc};
+use crate::os::enclosing_runs::Awaited;
+use crate::os::run_output::RunOutput;
+use crate::process::{Process, SignalMask, read_proc};
 use crate::sys::WaitStatus;
 
-/// The children of the guardian after the command has exited.
-#[derive(Default)]
+/// How long the run waits before it names the process.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// The shortest and the longest time between two looks. The kernel does not report that a process has become a daemon.
+const MIN_INTERVAL: Duration = Duration::from_millis(1);
+const MAX_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The descendants of the guardian after the command has exited.
 pub(super) struct Background {
+    awaited: Awaited,
+    /// How the command has exited, and when.
+    pub(super) status: Status,
+    since: BootInstant,
+    /// The process that was work of the run at the last look.
+    work: Option<Process>,
+    has_named_work: bool,
     /// The children that were not dying when the guardian found them. A job may kill its own helpers just before it ends.
     adopted: BTreeSet<Pid>,
     /// Whether a child has stopped, and none has continued since.
@@ -37,12 +55,70 @@ pub(super) enum Change {
 }
 
 impl Background {
-    /// Notes the processes that have become children of the guardian.
-    pub(super) fn adopt(&mut self) {
-        for pid in children() {
+    pub(super) fn new(awaited: Awaited, status: Status) -> Self {
+        Self {
+            awaited,
+            status,
+            since: BootInstant::now(),
+            work: None,
+            has_named_work: false,
+            adopted: BTreeSet::new(),
+            is_stopped: false,
+            was_killed: false,
+        }
+    }
+
+    /// Returns whether a process is left that the run has to wait for.
+    pub(super) fn look(&mut self, tree: Descendants) -> bool {
+        match self.awaited {
+            Awaited::Command => false,
+            Awaited::Work => {
+                let output = RunOutput::of(Process::own());
+                let known = self.work.filter(|work| tree.is_work(*work, &output));
+                self.work = known.or_else(|| tree.find_work(&output));
+                self.work.is_some()
+            }
+            // Without `/proc`, the guardian still notices when it has no child left.
+            Awaited::All => tree.children().map_or(true, |children| !children.is_empty()),
+        }
+    }
+
+    /// Returns when to look again, or `None` if only the end of a child can end the wait.
+    pub(super) fn next_look(&self) -> Option<BootInstant> {
+        let now = BootInstant::now();
+        self.work.map(|_| now.after((now.since(self.since) / 4).clamp(MIN_INTERVAL, MAX_INTERVAL)))
+    }
+
+    /// Returns the process that the run waits for, once it is time to tell the user.
+    pub(super) fn work_to_name(&mut self) -> Option<Process> {
+        if self.has_named_work || !self.since.after(SILENCE).left().is_zero() {
+            return None;
+        }
+        self.has_named_work = self.work.is_some();
+        self.work
+    }
+
+    /// Notes the processes that have become children of the guardian, if their end can fail the run.
+    pub(super) fn adopt(&mut self, tree: Descendants) {
+        if self.awaited != Awaited::All {
+            return;
+        }
+        for pid in tree.children().unwrap_or_default() {
             if !self.adopted.contains(&pid) && !is_dying(pid) {
                 self.adopted.insert(pid);
             }
+        }
+    }
+
+    /// Returns the processes that get a signal in place of the command.
+    pub(super) fn receivers(&self, signal: Signal, tree: Descendants) -> Vec<Pid> {
+        match self.awaited {
+            // These signals would kill the helpers of a program that handles them.
+            Awaited::All if matches!(signal, SIGUSR1 | SIGUSR2) => tree.children().unwrap_or_default(),
+            Awaited::All => tree.all().iter().map(|process| process.pid).collect(),
+            // A request to end stops the work, and the other such signals were meant for the command.
+            _ if COPIED.contains(&signal) => Vec::new(),
+            _ => tree.all().iter().filter(|it| tree.is_in_session(**it)).map(|process| process.pid).collect(),
         }
     }
 
@@ -64,17 +140,6 @@ impl Background {
             },
         }
     }
-}
-
-/// Returns the processes that get a signal in place of the command.
-pub(super) fn receivers(signal: Signal) -> Vec<Pid> {
-    // These signals would kill the helpers of a program that handles them.
-    if matches!(signal, SIGUSR1 | SIGUSR2) { children() } else { process_tree::descendants(None, &[]) }
-}
-
-/// Returns the children of the guardian, or none while `/proc` cannot be read.
-fn children() -> Vec<Pid> {
-    process_tree::children().unwrap_or_default()
 }
 
 /// Returns whether a process has ended, or a signal to end it is pending.

@@ -1,13 +1,16 @@
-//! The signals that the guardian itself receives. They tell whether a sender has signalled the command, too.
+//! The signals that were sent to the whole process group of dlock, or to each process of the job. The command has got them, too.
 
-use std::os::fd::{AsFd, BorrowedFd};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGCONT, SIGTERM};
 use nix::sys::signal::{SigmaskHow, pthread_sigmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::Pid;
 
+use super::witness::Witness;
 use crate::clock::BootInstant;
 use crate::os::forced_exit::END_REQUESTS;
 use crate::sys;
@@ -17,107 +20,129 @@ use crate::sys;
 /// dlock forwards such a signal within this time or never, because the kernel merges equal signals that are pending.
 const GROUP_SIGNAL_TTL: Duration = Duration::from_secs(2);
 
-/// How long the guardian waits for its own copy of a signal that dlock has received.
+/// How long the guardian waits for a copy of a signal that dlock has received.
 ///
-/// systemd and Jenkins signal each process of a job by itself. If the guardian gets a copy, the command gets one, too.
+/// systemd and Jenkins signal each process of a job by itself. If the witness gets a copy, the command gets one, too.
 const COPY_TIMEOUT: Duration = Duration::from_millis(30);
 
 /// The signals that such programs send. The others come from a terminal, which signals the whole process group.
 pub(super) const COPIED: [Signal; 6] =
     [SIGTERM, Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGUSR1, Signal::SIGUSR2];
 
-/// Recent signals that were sent to the whole process group or to each process.
+/// Recent signals of the witness. While there is no witness, the signals of the guardian count instead.
 pub(super) struct GroupSignals {
-    signals: SignalFd,
-    /// The signals, and when this process received them.
+    own: SignalFd,
+    pub(super) witness: Option<Witness>,
+    /// How long the witness may take to answer.
+    timeout: Duration,
+    /// The signals, and when they have arrived.
     received: Vec<(Signal, BootInstant)>,
-    /// When this process last received SIGTERM.
     last_term: Option<BootInstant>,
     /// When the last wait for a copy began.
     last_wait: Option<BootInstant>,
 }
 
 impl GroupSignals {
-    /// Blocks all signals of this process, and receives them here.
+    /// Blocks all signals of this process, and receives them here. No wait for the witness takes longer than `timeout`.
     ///
     /// # Errors
     /// If a system call fails.
-    pub(super) fn receive() -> nix::Result<Self> {
+    pub(super) fn receive(timeout: Duration) -> nix::Result<Self> {
         let all = crate::os::c_library::all_signals();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&all), None)?;
-        let signals = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Self { signals, received: Vec::new(), last_term: None, last_wait: None })
+        let own = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+        Ok(Self { own, witness: None, timeout, received: Vec::new(), last_term: None, last_wait: None })
     }
 
-    /// Forgets all signals that have arrived.
-    pub(super) fn forget(&mut self) {
-        let _ = self.drain();
+    /// Starts the witness for a command that has just started. See [`Witness::start`].
+    ///
+    /// The command has not received the earlier signals, so they are forgotten, and dlock forwards them.
+    pub(super) fn start_witness(&mut self, group: Option<Pid>, private: &[RawFd]) -> io::Result<()> {
         self.received.clear();
         self.last_term = None;
+        self.witness = Some(Witness::start(group, &self.own, private)?);
+        Ok(())
     }
 
-    /// Remembers a signal as if this process had received it.
+    /// Remembers a signal as if it had been sent to the group.
     pub(super) fn add(&mut self, signal: Signal) {
         self.received.push((signal, BootInstant::now()));
     }
 
-    /// Returns whether this process has received a signal, and forgets it.
-    pub(super) fn take_copy(&mut self, signal: Signal) -> bool {
+    /// Learns all signals that have arrived so far.
+    pub(super) fn catch_up(&mut self) {
+        // The loop of the guardian gets the error, too.
         let _ = self.drain();
-        let oldest = BootInstant::now().before(GROUP_SIGNAL_TTL);
-        self.received.retain(|(_, at)| *at > oldest);
-        let index = self.received.iter().position(|(received, _)| *received == signal);
-        index.map(|index| self.received.remove(index)).is_some()
+        if self.witness.as_mut().is_some_and(Witness::ask) {
+            let until = BootInstant::now().after(self.timeout);
+            self.await_news(until, |signals| signals.witness.as_ref().is_none_or(|witness| witness.has_answered));
+        }
     }
 
-    /// Returns a signal that has arrived and asks this process to end. One that dlock ignores, as under `nohup`, does not count.
-    pub(super) fn end_request(&self) -> Option<Signal> {
-        let mut signals = self.received.iter().map(|(signal, _)| *signal);
-        signals.find(|signal| END_REQUESTS.contains(signal) && !sys::is_ignored(*signal))
+    /// Returns when a recent copy of a signal has arrived, and forgets it.
+    pub(super) fn take_copy(&mut self, signal: Signal) -> Option<BootInstant> {
+        let index = self.received.iter().position(|(received, _)| *received == signal)?;
+        Some(self.received.remove(index).1)
     }
 
-    /// Waits for [`COPY_TIMEOUT`]. Returns whether this process has received the signal by then.
+    /// Returns the last signal that asks for the end, with its time. One that dlock ignores, as under `nohup`, does not count.
+    pub(super) fn end_request(&self) -> Option<(Signal, BootInstant)> {
+        self.received.iter().copied().rfind(|(signal, _)| END_REQUESTS.contains(signal) && !sys::is_ignored(*signal))
+    }
+
+    /// Waits up to [`COPY_TIMEOUT`] for a copy of a signal, and takes it.
     ///
     /// All signals that dlock has `received` before a wait share that wait. Otherwise a stream of them would delay the stop of the
     /// command by seconds.
-    pub(super) fn await_copy(&mut self, signal: Signal, received: BootInstant) -> bool {
+    pub(super) fn await_copy(&mut self, signal: Signal, received: BootInstant) -> Option<BootInstant> {
         let start = self.last_wait.filter(|start| received <= *start).unwrap_or_else(BootInstant::now);
         self.last_wait = Some(start);
-        self.await_signal(start, |signals| signals.take_copy(signal))
+        self.await_arrival(start, |signals| signals.received.iter().any(|(received, _)| *received == signal));
+        self.take_copy(signal)
     }
 
-    /// Returns when this process last received SIGTERM.
+    /// Returns when SIGTERM has last arrived.
     pub(super) const fn last_term(&self) -> Option<BootInstant> {
         self.last_term
     }
 
-    /// Returns when this process has received SIGTERM, if that is after `earliest`. Waits for [`COPY_TIMEOUT`] at most.
-    pub(super) fn await_term(&mut self, earliest: BootInstant) -> Option<BootInstant> {
-        let has_term = self.await_signal(BootInstant::now(), |signals| {
-            // The loop of the guardian gets the error, too.
-            let _ = signals.drain();
-            signals.last_term >= Some(earliest)
-        });
-        self.last_term.filter(|_| has_term)
+    /// Waits up to [`COPY_TIMEOUT`] for a SIGTERM that has arrived after `earliest`.
+    pub(super) fn await_term(&mut self, earliest: BootInstant) {
+        self.await_arrival(BootInstant::now(), |signals| signals.last_term >= Some(earliest));
     }
 
-    /// Waits until `has_arrived` returns true, or until [`COPY_TIMEOUT`] after the `start`. Returns its last result.
-    fn await_signal(&mut self, start: BootInstant, has_arrived: impl Fn(&mut Self) -> bool) -> bool {
-        let until = start.after(COPY_TIMEOUT);
-        while !has_arrived(self) {
+    /// Waits until `has_arrived` returns true, or until [`COPY_TIMEOUT`] after the `start`.
+    fn await_arrival(&mut self, start: BootInstant, has_arrived: impl Fn(&Self) -> bool) {
+        if !self.await_news(start.after(COPY_TIMEOUT), has_arrived) {
+            // On a busy machine, the witness may not have run yet.
+            self.catch_up();
+        }
+    }
+
+    /// Waits until `is_enough` returns true, or until the time `until`. Returns its last result.
+    fn await_news(&mut self, until: BootInstant, is_enough: impl Fn(&Self) -> bool) -> bool {
+        while self.drain().is_ok() && !is_enough(self) {
             let Ok(left @ 1..) = u8::try_from(until.left().as_millis()) else { return false };
-            let _ = poll(&mut [PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)], left);
+            let source = self.witness.as_ref().map_or(self.own.as_fd(), Witness::news);
+            let _ = poll(&mut [PollFd::new(source, PollFlags::POLLIN)], left);
         }
         true
     }
 
-    /// Reads and remembers the signals that have arrived.
+    /// Reads and remembers the signals that have arrived, and forgets the old ones.
     ///
     /// # Errors
     /// If they cannot be read. They stay pending then, so the loop of the guardian gets the error, too.
     pub(super) fn drain(&mut self) -> nix::Result<()> {
-        while let Some(info) = self.signals.read_signal()? {
-            let Ok(signal) = Signal::try_from(info.ssi_signo.cast_signed()) else { continue };
+        let mut arrived = Vec::new();
+        while let Some(info) = self.own.read_signal()? {
+            arrived.push((info.ssi_signo.cast_signed(), BootInstant::now()));
+        }
+        if let Some(witness) = &mut self.witness {
+            arrived = witness.signals();
+        }
+        for (number, at) in arrived {
+            let Ok(signal) = Signal::try_from(number) else { continue };
             // A stop signal discards a pending SIGCONT, and SIGCONT discards pending stop signals. dlock may have
             // received the discarded signal, so remember it too.
             let discarded = match signal {
@@ -126,18 +151,19 @@ impl GroupSignals {
                 SIGCONT => Some(Signal::SIGTSTP),
                 _ => None,
             };
-            let now = BootInstant::now();
             if signal == SIGTERM {
-                self.last_term = Some(now);
+                self.last_term = Some(at);
             }
-            self.received.extend([Some(signal), discarded].into_iter().flatten().map(|signal| (signal, now)));
+            self.received.extend([Some(signal), discarded].into_iter().flatten().map(|signal| (signal, at)));
         }
+        self.received.retain(|(_, at)| !at.after(GROUP_SIGNAL_TTL).left().is_zero());
         Ok(())
     }
 }
 
 impl AsFd for GroupSignals {
+    /// Returns a descriptor that is readable when the guardian itself has got a signal.
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.signals.as_fd()
+        self.own.as_fd()
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::ffi::NulError;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 use std::{io, mem, thread};
 
@@ -16,19 +16,23 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::Signal::{self, SIGCONT};
 use nix::sys::wait::WaitPidFlag;
-use nix::unistd::{Pid, getppid};
+use nix::unistd::{Pid, getppid, getsid};
 
 use super::background::{Background, Change};
+use super::cancel::{Cancel, Progress};
 use super::group_signals::GroupSignals;
 use super::launch::Launch;
-use super::message::{GuardianMessage, Report};
-use super::relay::Relay;
-use super::{Environment, Policy, Program, process_tree};
+use super::message::{GuardianMessage, Report, Work};
+use super::process_tree::{self, Descendants};
+use super::relay::{Delivery, Relay};
+use super::{Environment, Policy, Program, witness};
 use crate::clock::BootInstant;
-use crate::codes::log_error;
+use crate::codes::{log_error, log_warn};
 use crate::event::{ChildEvent, Status, SyscallError};
 use crate::os::channel::{await_close, is_ready, is_unheard, receive, send};
-use crate::process::GUARDIAN_NAME;
+use crate::os::enclosing_runs::Awaited;
+use crate::os::run_output;
+use crate::process::{self, GUARDIAN_NAME};
 use crate::sys::{self, SignalState, WaitStatus};
 use crate::timer::{TICK, Timer};
 
@@ -37,7 +41,7 @@ use crate::timer::{TICK, Timer};
 enum Phase {
     /// The command has not been started.
     Idle,
-    /// The command runs.
+    /// The command runs, or processes that it has left behind.
     Running,
     /// The command was asked to end, and is killed at this time.
     Stopping(BootInstant),
@@ -54,10 +58,15 @@ struct GuardianLoop<'a> {
     /// The command, prepared while dlock waits for the key.
     launch: Result<Launch, NulError>,
     command: Option<Pid>,
+    /// See [`Descendants::sessions`].
+    sessions: [Pid; 2],
     /// The signal that has cancelled the run before the start of the command.
-    cancel: Option<Signal>,
-    /// The work that the command has left behind, once it has exited and the run waits for that work.
+    early_signal: Option<Signal>,
+    cancel: Cancel,
+    /// The processes that the command has left behind, once it has exited.
     background: Option<Background>,
+    /// When the guardian has to look at those processes again.
+    next_look: Option<BootInstant>,
     deadline: Option<BootInstant>,
     /// The signals to forward, and when dlock has received them.
     pending_signals: VecDeque<(i32, BootInstant)>,
@@ -84,7 +93,7 @@ pub(super) fn watch(
     inherited: SignalState,
     on_dlock_killed: &dyn Fn(bool),
 ) {
-    let (signals, timer) = match set_up() {
+    let (signals, timer) = match set_up(policy) {
         Ok(parts) => parts,
         Err(errno) => return refuse_start(socket, &SyscallError::new("the guardian cannot start", errno)),
     };
@@ -98,8 +107,11 @@ pub(super) fn watch(
         phase: Phase::Idle,
         launch: Launch::new(program),
         command: None,
-        cancel: None,
+        sessions: [getsid(None).unwrap_or(Pid::from_raw(0)); 2],
+        early_signal: None,
+        cancel: Cancel::default(),
         background: None,
+        next_look: None,
         deadline: None,
         pending_signals: VecDeque::new(),
         signs_of_life: Vec::new(),
@@ -109,6 +121,7 @@ pub(super) fn watch(
         on_dlock_killed: Some(on_dlock_killed),
     };
     let Err(Done) = guardian.serve();
+    guardian.end_witness();
     guardian.signs_of_life.clear();
     // The store has seen the end of the holder by now, so the key is free when the user reads this message.
     if guardian.dlock_killed
@@ -122,14 +135,13 @@ pub(super) fn watch(
 }
 
 /// Turns this process into the guardian.
-fn set_up() -> nix::Result<(GroupSignals, Timer)> {
+fn set_up(policy: Policy) -> nix::Result<(GroupSignals, Timer)> {
     // The name differs from that of dlock. If a user kills all processes named `dlock`, the guardians survive and stop
     // their commands.
     prctl::set_name(GUARDIAN_NAME)?;
-    // `pkill -f 'dlock run'` must signal dlock alone, which forwards the signal.
-    sys::replace_arguments(b"guardian");
+    sys::replace_arguments(policy.awaited.guardian_arguments().as_bytes());
     prctl::set_child_subreaper(true)?;
-    Ok((GroupSignals::receive()?, Timer::new()?))
+    Ok((GroupSignals::receive(policy.margin())?, Timer::new()?))
 }
 
 /// Tells dlock why no command is started. dlock reads that when it has the key, and then ends the guardian.
@@ -144,7 +156,7 @@ impl GuardianLoop<'_> {
     fn serve(&mut self) -> Result<Infallible, Done> {
         loop {
             let [has_signals, has_message] = self.wait()?;
-            if has_signals && let Err(errno) = self.relay.own.drain() {
+            if has_signals && let Err(errno) = self.relay.copies.drain() {
                 self.fail("the guardian cannot read its signals", errno)?;
             }
             if has_signals && self.phase == Phase::Idle {
@@ -165,6 +177,7 @@ impl GuardianLoop<'_> {
             self.forward_signals();
             // Do this in every iteration, because the steps above may have consumed the SIGCHLD.
             self.reap()?;
+            self.look_at_background()?;
             // If this process was frozen, the next message may contain a new deadline, so read it first. The socket is
             // checked after the clock, because a freeze can come at any point.
             let is_due = self.next_deadline().is_some_and(|at| at <= BootInstant::now());
@@ -180,9 +193,9 @@ impl GuardianLoop<'_> {
 
     /// Lets dlock end its wait if a request to end has reached this process. Jenkins and GitLab signal children first.
     fn pass_on_cancel(&mut self) {
-        if self.cancel.is_none() {
-            self.cancel = self.relay.own.end_request();
-            self.cancel.inspect(|signal| self.signal_dlock(*signal));
+        if self.early_signal.is_none() {
+            self.early_signal = self.relay.copies.end_request().map(|(signal, _)| signal);
+            self.early_signal.inspect(|signal| self.signal_dlock(*signal));
         }
     }
 
@@ -192,7 +205,7 @@ impl GuardianLoop<'_> {
             thread::sleep(TICK);
             return Ok([true, !self.dlock_killed && is_ready(self.socket)]);
         }
-        let mut fds = [self.relay.own.as_fd(), self.timer.as_fd(), self.socket.as_fd()]
+        let mut fds = [self.relay.copies.as_fd(), self.timer.as_fd(), self.socket.as_fd()]
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         // A closed socket is always ready.
         let count = if self.dlock_killed { 2 } else { 3 };
@@ -250,7 +263,9 @@ impl GuardianLoop<'_> {
         }
         // The reason for the stop decides the result, however the background work ends.
         self.background = None;
-        self.relay.ask_to_end(self.command, kill_after);
+        self.next_look = None;
+        let recent_term = self.relay.recent_term(kill_after);
+        self.relay.ask_to_end(&self.descendants().all(), recent_term);
         self.phase = Phase::Stopping(BootInstant::now().after(kill_after));
     }
 
@@ -259,23 +274,52 @@ impl GuardianLoop<'_> {
             self.report(ChildEvent::Expired);
             return Err(Done);
         }
-        if let Some(signal) = self.cancel {
+        if let Some(signal) = self.early_signal {
             self.report(ChildEvent::Ended(Status::Killed(signal as i32)));
             return Err(self.finish(ChildEvent::Gone));
         }
+        let group = witness::leave_group();
         let launch = self.launch.as_ref().map_err(|_| Errno::EINVAL);
-        match launch.and_then(|launch| launch.start(env, self.inherited)) {
-            Ok(pid) => {
-                self.command = Some(pid);
-                self.phase = Phase::Running;
-                // The command did not receive earlier signals, or could not handle them yet. Let dlock forward those.
-                self.relay.own.forget();
-                super::release_stdio();
-                self.report(ChildEvent::Started(pid.as_raw()));
-                Ok(())
-            }
-            Err(errno) => Err(self.finish(ChildEvent::Failed(errno as i32))),
+        let pid = match launch.and_then(|launch| launch.start(env, self.inherited, group)) {
+            Ok(pid) => pid,
+            Err(errno) => return Err(self.finish(ChildEvent::Failed(errno as i32))),
+        };
+        self.command = Some(pid);
+        self.sessions[1] = pid;
+        self.phase = Phase::Running;
+        super::release_stdin();
+        let private: Vec<RawFd> = self.signs_of_life.iter().chain([self.socket]).map(AsRawFd::as_raw_fd).collect();
+        if let Err(error) = self.relay.copies.start_witness(group, &private) {
+            let cause = sys::words(&error);
+            log_warn!(SystemError, "the guardian cannot leave the process group of the command: {cause}");
         }
+        run_output::keep_for_comparison();
+        let witness = self.descendants().witness.map(Pid::as_raw);
+        self.send(&Report::Started { command: pid.as_raw(), witness });
+        Ok(())
+    }
+
+    fn descendants(&self) -> Descendants {
+        let witness = self.relay.copies.witness.as_ref().map(|witness| witness.pid);
+        Descendants { command: self.command, witness, sessions: self.sessions }
+    }
+
+    fn end_witness(&mut self) {
+        if let Some(witness) = self.relay.copies.witness.take() {
+            witness.kill();
+            // After an error, dlock waits for the witness.
+            let _ = sys::wait(Some(witness.pid), WaitPidFlag::empty());
+        }
+    }
+
+    /// Returns whether the guardian has a child besides the witness.
+    fn has_children(&mut self) -> bool {
+        let Ok(children) = self.descendants().children() else {
+            // Without the witness, wait(2) tells when the last child has ended.
+            self.end_witness();
+            return true;
+        };
+        !children.is_empty()
     }
 
     /// Forwards the signals from dlock to the command, unless the sender has also signalled the command.
@@ -287,9 +331,71 @@ impl GuardianLoop<'_> {
             && let Some((number, received)) = self.pending_signals.pop_front()
         {
             let Ok(signal) = Signal::try_from(number) else { continue };
-            self.background.iter_mut().for_each(Background::adopt);
-            self.relay.forward(signal, received, self.command);
+            let delivery = self.relay.trace(signal, received);
+            let tree = self.descendants();
+            self.note_cancel(delivery);
+            let receivers = match (self.command, &mut self.background) {
+                (Some(command), _) => vec![command],
+                (None, Some(background)) => {
+                    background.adopt(tree);
+                    background.receivers(signal, tree)
+                }
+                (None, None) => tree.all().iter().map(|process| process.pid).collect(),
+            };
+            self.relay.forward(delivery, receivers);
         }
+    }
+
+    /// Notes a signal that may cancel the run. Returns whether it does.
+    fn note_cancel(&mut self, delivery: Delivery) -> bool {
+        // With `--wait-for-background`, the processes decide like the command what a signal does.
+        let is_in_background = self.background.is_some();
+        if self.phase != Phase::Running || is_in_background && self.policy.awaited == Awaited::All {
+            return false;
+        }
+        let is_new = self.cancel.note(delivery, self.descendants());
+        if is_new && is_in_background {
+            // The exit code of the command would say that its work is done.
+            self.send(&Report::BackgroundKilled(delivery.signal as i32));
+        }
+        is_new
+    }
+
+    /// Notes a request to end that dlock has not passed on yet. Returns whether there is one.
+    fn note_cancel_of_group(&mut self) -> bool {
+        self.relay.end_request().is_some_and(|delivery| self.note_cancel(delivery))
+    }
+
+    /// Stops the steps of a cancelled command, and ends the run once no process is left to wait for.
+    fn look_at_background(&mut self) -> Result<(), Done> {
+        let tree = self.descendants();
+        let Some(background) = &mut self.background else { return Ok(()) };
+        background.adopt(tree);
+        self.next_look = Some(BootInstant::now().after(TICK));
+        match self.cancel.advance(tree, &mut self.relay, self.policy.kill_after) {
+            Progress::Waiting => {}
+            Progress::Killed { is_overdue, protected } => {
+                if let Some(pid) = protected {
+                    self.send(&Report::ProtectedStep(pid.as_raw()));
+                } else if is_overdue {
+                    self.send(&Report::KilledOverdue);
+                }
+            }
+            Progress::Done if background.look(tree) => {
+                self.next_look = background.next_look();
+                if let Some(work) = background.work_to_name() {
+                    let name = process::program(work.in_proc).unwrap_or_else(|| "?".into());
+                    self.send(&Report::Awaiting(Work { pid: work.pid.as_raw(), name }));
+                }
+            }
+            Progress::Done => {
+                let status = background.status;
+                if !self.note_cancel_of_group() {
+                    return Err(self.finish(ChildEvent::Finished(status)));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn reap(&mut self) -> Result<(), Done> {
@@ -297,17 +403,19 @@ impl GuardianLoop<'_> {
         loop {
             match sys::wait(None, flags) {
                 Ok(Some((pid, change))) => self.handle_change(pid, change)?,
-                Err(Errno::ECHILD) if self.phase != Phase::Idle => return Err(self.finish(ChildEvent::Gone)),
-                Ok(None) | Err(Errno::ECHILD) => {
-                    self.background.iter_mut().for_each(Background::adopt);
-                    return Ok(());
-                }
+                Ok(None) | Err(Errno::ECHILD) if self.phase == Phase::Idle => return Ok(()),
+                Ok(None) if self.command.is_some() || self.background.is_some() || self.has_children() => return Ok(()),
+                Ok(None) | Err(Errno::ECHILD) => return Err(self.finish(ChildEvent::Gone)),
                 Err(errno) => return self.fail("the guardian cannot wait for the command", errno),
             }
         }
     }
 
     fn handle_change(&mut self, pid: Pid, change: WaitStatus) -> Result<(), Done> {
+        if Some(pid) == self.descendants().witness {
+            self.relay.copies.witness.take_if(|_| matches!(change, WaitStatus::Ended(_)));
+            return Ok(());
+        }
         if Some(pid) != self.command {
             match self.background.as_mut().and_then(|background| background.follow(pid, change)) {
                 Some(Change::Stopped) => self.signal_dlock(Signal::SIGSTOP),
@@ -324,13 +432,13 @@ impl GuardianLoop<'_> {
             WaitStatus::Ended(status) => {
                 self.command = None;
                 self.relay.note_end(status);
-                // After a normal exit, the remaining processes of the command may continue. Otherwise dlock decides how
-                // long they have to end.
+                // After a signal has killed the command, dlock stops all its processes.
                 if self.phase == Phase::Running && matches!(status, Status::Exited(_)) {
-                    if !self.policy.wait_for_background {
-                        return Err(self.finish(ChildEvent::Ended(status)));
+                    if !self.has_children() {
+                        return Err(self.finish(ChildEvent::Finished(status)));
                     }
-                    self.background = Some(Background::default());
+                    self.note_cancel_of_group();
+                    self.background = Some(Background::new(self.policy.awaited, status));
                 }
                 self.report(ChildEvent::Ended(status));
             }
@@ -341,7 +449,7 @@ impl GuardianLoop<'_> {
     fn continue_dlock(&mut self) {
         self.signal_dlock(SIGCONT);
         // dlock will forward this SIGCONT. Do not pass it on, because the command may have been stopped again by then.
-        self.relay.own.add(SIGCONT);
+        self.relay.copies.add(SIGCONT);
     }
 
     /// Stops or continues dlock together with its command, so that the shell sees the correct state of its job.
@@ -354,6 +462,7 @@ impl GuardianLoop<'_> {
     /// Kills all processes of the command. They are `overdue` if they were asked to end, and their time for that is over.
     fn kill(&mut self, overdue: bool) -> Result<Infallible, Done> {
         if self.phase != Phase::Idle {
+            self.end_witness();
             let mut end = None;
             let (socket, dlock_killed, report) = (self.socket, self.dlock_killed, &mut self.on_dlock_killed);
             let refused = |pid: Pid| {
@@ -415,9 +524,10 @@ impl GuardianLoop<'_> {
         }
     }
 
-    /// Sets the timer to the next deadline. This also clears an earlier expiry.
+    /// Sets the timer to the next deadline or look. This also clears an earlier expiry.
     fn set_timer(&mut self) -> Result<(), Done> {
-        self.timer.set(self.next_deadline()).or_else(|errno| self.fail("the guardian cannot set its timer", errno))
+        let due = self.next_deadline().into_iter().chain(self.next_look).min();
+        self.timer.set(due).or_else(|errno| self.fail("the guardian cannot set its timer", errno))
     }
 
     /// Sends the report after which dlock releases its keys.
@@ -425,6 +535,7 @@ impl GuardianLoop<'_> {
     /// The signs of life are closed first. The file store takes its mutex through them for the release, and a frozen
     /// guardian must not keep that locked.
     fn finish(&mut self, event: ChildEvent) -> Done {
+        self.relay.copies.witness.iter().for_each(witness::Witness::kill);
         self.signs_of_life.clear();
         self.report(event);
         Done

@@ -49,17 +49,30 @@ impl From<Value> for OsString {
     }
 }
 
+/// A process that the command has left behind, and that still has its output.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Work {
+    pub(crate) pid: i32,
+    pub(crate) name: String,
+}
+
 /// A message from the guardian to dlock.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Report {
+    /// The command runs. These are the process ids.
+    Started { command: i32, witness: Option<i32> },
     /// The state of the command has changed.
     Event(ChildEvent),
     /// The guardian cannot guard the command any more, and stops it.
     Stopping(SyscallError),
     /// The guardian cannot guard the command, and does not start it.
     NotStarted(SyscallError),
-    /// The signal with this number has killed background work, which was not being stopped.
+    /// The signal with this number has killed or cancelled the work that the command has left behind.
     BackgroundKilled(i32),
+    /// The run has been waiting for that work for a while.
+    Awaiting(Work),
+    /// This step of a cancelled command belongs to another user. The guardian waits for its end.
+    ProtectedStep(i32),
     /// The guardian has killed a process whose time to end was over.
     KilledOverdue,
 }

@@ -3,6 +3,7 @@
 //! This module does not know about leases, only about deadlines.
 
 mod background;
+mod cancel;
 mod group_signals;
 mod guardian;
 mod launch;
@@ -12,6 +13,7 @@ mod relay;
 mod supervise;
 mod supervisor;
 mod waiting_signals;
+mod witness;
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
@@ -30,10 +32,11 @@ use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, dup2_stdin, dup2_stdout};
 
 pub(crate) use self::launch::{find_program, is_executable, places_of_program};
+pub(crate) use self::message::Work;
 use self::message::{GuardianMessage, Report};
 pub(crate) use self::process_tree::children_of;
 pub(crate) use self::relay::SAME_SENDER;
-use self::supervise::{Action, State};
+use self::supervise::State;
 pub use self::supervise::{Policy, StopReason};
 pub(crate) use self::supervisor::Supervisor;
 use crate::clock::{BootInstant, Deadline};
@@ -43,6 +46,7 @@ use crate::event_loop::{EventLoop, Woken};
 use crate::joint_deadline::JointDeadline;
 use crate::os::channel;
 pub use crate::os::channel::MAX_FDS as MAX_SIGNS_OF_LIFE;
+pub(crate) use crate::os::enclosing_runs::Awaited;
 use crate::process;
 use crate::sys::{self, SignalState};
 
@@ -79,6 +83,8 @@ pub struct Guardian {
     has_failed: AtomicBool,
     /// The number of a signal that has killed background work, or 0.
     background_signal: AtomicI32,
+    /// The process id of the witness, or 0.
+    witness: AtomicI32,
 }
 
 /// The result of a run.
@@ -99,6 +105,15 @@ pub struct Outcome {
 /// What ends a wait of dlock while it supervises the command.
 enum News {
     Event(Event),
+    /// See [`Report::Started`].
+    Started {
+        command: i32,
+        witness: Option<i32>,
+    },
+    /// See [`Report::Awaiting`].
+    Awaiting(Work),
+    /// See [`Report::ProtectedStep`].
+    ProtectedStep(i32),
     /// The time has passed, or the guardian has room for signals again.
     Time,
     /// A system call of dlock or of the guardian has failed.
@@ -134,7 +149,7 @@ impl Guardian {
         let (own_socket, guardian_socket) = channel::pair()?;
         match sys::fork()? {
             ForkResult::Parent { child } => {
-                let (command_may_run, is_reaped, has_failed, background_signal) = Default::default();
+                let (command_may_run, is_reaped, has_failed, background_signal, witness) = Default::default();
                 let (socket, pid) = (own_socket, child);
                 Ok(Some(Self {
                     socket,
@@ -146,6 +161,7 @@ impl Guardian {
                     is_reaped,
                     has_failed,
                     background_signal,
+                    witness,
                 }))
             }
             ForkResult::Child => {
@@ -184,24 +200,6 @@ impl Guardian {
         let deadline = deadlines.earliest().map(|(deadline, _)| deadline);
         let env = env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect();
         channel::send(&self.socket, &GuardianMessage::Start(env, self.kill_time(deadline)), signs_of_life)
-    }
-
-    /// Supervises the command until it has ended. If dlock stops it, until all its processes have ended.
-    ///
-    /// The leases last until their `deadlines` unless they are renewed. `announce` is called once for each [`StopReason`].
-    /// A command that can no longer be guarded is stopped with [`StopReason::Lost`], whatever the policy.
-    pub fn supervise(
-        &self,
-        deadlines: JointDeadline,
-        events: &mut EventLoop,
-        mut announce: impl FnMut(&StopReason),
-    ) -> Outcome {
-        let mut supervisor = Supervisor::new(self, deadlines);
-        loop {
-            if let Some(outcome) = supervisor.run(events, None, &mut announce) {
-                return outcome;
-            }
-        }
     }
 
     /// Kills all processes of the command without the guardian. They are `overdue` if the guardian was late with a stop.
@@ -251,6 +249,9 @@ impl Guardian {
     fn report(&self) -> News {
         match channel::receive(&self.socket) {
             Ok(Some((Report::Event(event), _))) => News::Event(Event::Child(event)),
+            Ok(Some((Report::Started { command, witness }, _))) => News::Started { command, witness },
+            Ok(Some((Report::Awaiting(work), _))) => News::Awaiting(work),
+            Ok(Some((Report::ProtectedStep(pid), _))) => News::ProtectedStep(pid),
             Ok(Some((Report::Stopping(failure), _))) => News::SyscallFailed(failure),
             Ok(Some((Report::NotStarted(failure), _))) => News::NotStarted(failure),
             Ok(Some((Report::BackgroundKilled(number), _))) => News::BackgroundKilled(number),
@@ -260,31 +261,6 @@ impl Guardian {
             }
             // The guardian has ended. Or dlock cannot hear it, and takes over.
             Ok(None) | Err(_) => News::Event(Event::Child(ChildEvent::Orphaned)),
-        }
-    }
-
-    /// Returns the actions that the news requires. Only the first failure is announced.
-    fn decide(&self, state: &mut State, news: News) -> Vec<Action> {
-        let now = BootInstant::now();
-        let mut fail =
-            |why| if self.has_failed.swap(true, Ordering::Relaxed) { Vec::new() } else { state.fail(now, why) };
-        match news {
-            News::SyscallFailed(failure) => fail(format!("{failure}; stopping the command")),
-            News::NotStarted(failure) => {
-                let mut actions = fail(format!("{failure}; the command was not started"));
-                actions.push(Action::Finish);
-                actions
-            }
-            News::BackgroundKilled(number) => {
-                self.background_signal.store(number, Ordering::Relaxed);
-                Vec::new()
-            }
-            News::KilledOverdue => {
-                state.has_killed_overdue = true;
-                Vec::new()
-            }
-            News::Event(event) => state.next(now, event),
-            News::Time => state.tick(now),
         }
     }
 
@@ -325,6 +301,16 @@ impl Guardian {
                 self.hang_up();
             }
             let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
+            self.end_witness();
+        }
+    }
+
+    /// Ends the witness, if the guardian has left it to this process.
+    fn end_witness(&self) {
+        let pid = Pid::from_raw(self.witness.swap(0, Ordering::Relaxed));
+        if pid.as_raw() != 0 && sys::wait(Some(pid), WaitPidFlag::WNOHANG) == Ok(None) {
+            let _ = sys::kill(pid, libc::SIGKILL);
+            let _ = sys::wait(Some(pid), WaitPidFlag::empty());
         }
     }
 }
@@ -363,12 +349,12 @@ pub(crate) fn warn_of_kill(kill_after: Duration) {
     warn_even_if_quiet(MessageCode::KillAfter, &message);
 }
 
-/// Replaces stdin and stdout with `/dev/null`, because they belong to the command.
-///
-/// If this process kept a pipe open, the other end would not notice that the command has closed it.
-fn release_stdio() {
-    if let Ok(null) = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty()) {
-        let _ = dup2_stdin(&null);
-        let _ = dup2_stdout(&null);
-    }
+/// Replaces stdin with `/dev/null`. If this process kept a pipe open, the writer would not notice that the command has closed it.
+fn release_stdin() {
+    let _ = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty()).and_then(dup2_stdin);
+}
+
+/// Replaces stdout with the `/dev/null` of [`release_stdin`], for the reader of a pipe.
+fn release_stdout() {
+    let _ = dup2_stdout(io::stdin());
 }

@@ -2,22 +2,27 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::LazyLock;
 use std::{fs, mem, thread};
 
 use nix::errno::Errno;
-use nix::sys::signal::Signal::SIGKILL;
+use nix::sys::signal::Signal::{self, SIGKILL};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getsid};
 
 use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::event::{Status, SyscallError};
-use crate::process::{self, Stat, read_proc};
+use crate::os::run_output::RunOutput;
+use crate::process::{self, Process, Stat, read_proc};
 use crate::sys::{self, WaitStatus};
 use crate::timer::TICK;
 
 /// The status of a child that [`kill_all`] has killed.
 pub(super) const KILLED: Status = Status::Killed(SIGKILL as i32);
+
+/// How often a search goes on with new orphans. A daemon may leave them without end.
+const MAX_ROUNDS: usize = 100;
 
 /// Returns the children of this process.
 ///
@@ -32,29 +37,109 @@ pub(super) fn children() -> std::io::Result<Vec<Pid>> {
     Ok(children_of("self")?.into_iter().filter_map(to_own_namespace).collect())
 }
 
+/// The descendants of the guardian, without the witness.
+#[derive(Clone, Copy)]
+pub(super) struct Descendants {
+    /// The command, until the guardian has waited for it.
+    pub(super) command: Option<Pid>,
+    pub(super) witness: Option<Pid>,
+    /// The session of dlock, and the one that the command may have started for itself.
+    pub(super) sessions: [Pid; 2],
+}
+
+impl Descendants {
+    /// Returns all of them, each before its children.
+    pub(super) fn all(self) -> Vec<Process> {
+        descendants(self.command, self.witness.as_slice())
+    }
+
+    /// Returns all of them like [`Self::all`], each with its parent. That is `None` for a child of the guardian.
+    pub(super) fn with_parents(self) -> Vec<(Process, Option<Process>)> {
+        let mut found = Vec::new();
+        search(self.witness.as_slice(), |process, parent| {
+            found.push((process, parent));
+            false
+        });
+        found
+    }
+
+    /// Returns the children of the guardian.
+    ///
+    /// # Errors
+    /// If `/proc` does not list them.
+    pub(super) fn children(self) -> std::io::Result<Vec<Pid>> {
+        Ok(children()?.into_iter().filter(|pid| Some(*pid) != self.witness).collect())
+    }
+
+    /// Returns a process that is work of the run.
+    pub(super) fn find_work(self, output: &RunOutput) -> Option<Process> {
+        search(self.witness.as_slice(), |process, _| self.is_work(process, output))
+    }
+
+    /// Returns whether a process is work of the run, and no daemon.
+    pub(super) fn is_work(self, process: Process, output: &RunOutput) -> bool {
+        self.is_in_session(process) && output.is_open_in(process)
+    }
+
+    pub(super) fn is_in_session(self, process: Process) -> bool {
+        getsid(Some(process.pid)).is_ok_and(|session| self.sessions.contains(&session))
+    }
+
+    pub(super) fn is_command(self, process: Process) -> bool {
+        Some(process.pid) == self.command
+    }
+}
+
+/// Sends a signal to processes.
+pub(super) fn send(signal: Signal, receivers: impl IntoIterator<Item = Pid>) {
+    for pid in receivers {
+        // Ignore errors. The process has ended, or belongs to another user. The last kill reports that.
+        let _ = sys::kill(pid, signal as i32);
+    }
+}
+
 /// Returns all descendants except `excluded` and their descendants, each before its children.
 ///
 /// A shell that gets a signal after its child has died of it may start its next command. The order of process ids is of
 /// no use here, because they wrap around.
 ///
 /// `command` is a child that has not been waited for. It is in the list even if `/proc` cannot be read.
-pub(super) fn descendants(command: Option<Pid>, excluded: &[Pid]) -> Vec<Pid> {
-    let mut pending = children_of("self").unwrap_or_default();
-    let mut found = Vec::from_iter(command);
-    let mut seen = BTreeSet::new();
-    // Find all descendants before signalling any. When a process dies, its children get another parent, and the search
-    // could miss them.
-    while let Some(proc_pid) = pending.pop() {
-        let Some(pid) = to_own_namespace(proc_pid) else { continue };
-        if excluded.contains(&pid) || !seen.insert(pid) {
-            continue;
-        }
-        if Some(pid) != command {
-            found.push(pid);
-        }
-        pending.extend(children_of(&proc_pid.to_string()).unwrap_or_default());
+fn descendants(command: Option<Pid>, excluded: &[Pid]) -> Vec<Process> {
+    let mut found = Vec::new();
+    search(excluded, |process, _| {
+        found.push(process);
+        false
+    });
+    if let Some(pid) = command.filter(|pid| found.iter().all(|process| process.pid != *pid)) {
+        found.insert(0, Process::new(pid.as_raw()));
     }
     found
+}
+
+/// Calls `is_wanted` with each descendant and its parent, until it returns true. Leaves out `excluded` and their descendants.
+///
+/// The children of a process are listed after its call. So a process that hands a file to a child and ends hides nothing.
+fn search(excluded: &[Pid], mut is_wanted: impl FnMut(Process, Option<Process>) -> bool) -> Option<Process> {
+    let mut seen = BTreeSet::new();
+    // The children of a process that ends during the search become children of this process.
+    for _ in 0..MAX_ROUNDS {
+        let children = children_of("self").unwrap_or_default().into_iter().filter(|child| !seen.contains(child));
+        let mut pending: Vec<(i32, Option<Process>)> = children.rev().map(|child| (child, None)).collect();
+        if pending.is_empty() {
+            break;
+        }
+        while let Some((in_proc, parent)) = pending.pop() {
+            let is_new = seen.insert(in_proc);
+            let Some(pid) = to_own_namespace(in_proc).filter(|pid| is_new && !excluded.contains(pid)) else { continue };
+            let process = Process { pid, in_proc };
+            if is_wanted(process, parent) {
+                return Some(process);
+            }
+            let children = children_of(&in_proc.to_string()).unwrap_or_default();
+            pending.extend(children.into_iter().map(|child| (child, Some(process))));
+        }
+    }
+    None
 }
 
 /// Kills all descendants except `excluded`, and calls `ended` with the status of each child.
@@ -87,7 +172,7 @@ pub(super) fn kill_all(
     // `/proc` may omit a child while another one ends, so an empty list must be confirmed once.
     while times_empty < 2 {
         // After the first round the command may have been waited for, and its id may belong to another process.
-        let killed = descendants(command.take(), excluded);
+        let killed: Vec<Pid> = descendants(command.take(), excluded).iter().map(|process| process.pid).collect();
         for pid in &killed {
             if sys::kill(*pid, SIGKILL as i32).is_err_and(|errno| errno != Errno::ESRCH)
                 && let Some(refused) = refused.take()
@@ -189,7 +274,8 @@ fn children_by_parent(process: &str) -> std::io::Result<Vec<i32>> {
 /// The two differ if a process entered a pid namespace without mounting a new `/proc`. Where `/proc` does not tell, as
 /// in gVisor, they are the same.
 fn to_own_namespace(proc_pid: i32) -> Option<Pid> {
-    let depth = namespace_pids("self").map_or(1, |pids| pids.len());
+    static DEPTH: LazyLock<usize> = LazyLock::new(|| namespace_pids("self").map_or(1, |pids| pids.len()));
+    let depth = *DEPTH;
     if depth == 1 {
         return Some(Pid::from_raw(proc_pid));
     }

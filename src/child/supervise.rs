@@ -10,6 +10,7 @@ use super::relay::SAME_SENDER;
 use crate::clock::{BootInstant, Deadline};
 use crate::event::{ChildEvent, Event, NOT_IN_TIME, Status};
 use crate::joint_deadline::{JointDeadline, LeaseNumber};
+use crate::os::enclosing_runs::Awaited;
 
 /// How long the guardian may take to report a stop after the command's own time to end.
 ///
@@ -28,8 +29,8 @@ pub struct Policy {
     pub kill_after: Duration,
     /// The maximum time that the command may run.
     pub max_run: Option<Duration>,
-    /// Whether the run lasts until all processes that the command started have ended.
-    pub wait_for_background: bool,
+    /// What has to end before the run ends.
+    pub awaited: Awaited,
 }
 
 impl Policy {
@@ -101,6 +102,8 @@ pub(super) struct State {
     pub(super) stop_signal: Option<Signal>,
     pub(super) stop_reason: Option<StopReason>,
     pub(super) status: Option<Status>,
+    /// Whether the command has exited, and no process is left that the run waits for.
+    is_finished: bool,
     /// The `errno` of a command that could not be started.
     pub(super) failed: Option<i32>,
     /// Whether a process was killed because its time to end was over.
@@ -121,6 +124,7 @@ impl State {
             stop_signal: None,
             stop_reason: None,
             status: None,
+            is_finished: false,
             failed: None,
             has_killed_overdue: false,
         };
@@ -229,7 +233,6 @@ impl State {
 
     fn child(&mut self, now: BootInstant, event: ChildEvent) -> Vec<Action> {
         match event {
-            ChildEvent::Started(_) => Vec::new(),
             ChildEvent::Failed(errno) => {
                 self.failed = Some(errno);
                 vec![Action::Finish]
@@ -238,12 +241,17 @@ impl State {
                 self.status = Some(status);
                 match status {
                     _ if self.is_stopping() => Vec::new(),
-                    Status::Exited(_) if self.policy.wait_for_background => Vec::new(),
-                    Status::Exited(_) => vec![Action::Finish],
+                    Status::Exited(_) => Vec::new(),
                     // A command that was killed could not clean up. The processes that it started must not run beside
                     // the next holder.
                     Status::Killed(_) => vec![self.stop(now)],
                 }
+            }
+            ChildEvent::Finished(status) => {
+                self.status = Some(status);
+                self.is_finished = true;
+                // The guardian has ended without seeing the stop, so dlock kills the daemons.
+                if self.is_stopping() { Vec::new() } else { vec![Action::Finish] }
             }
             ChildEvent::Expired => {
                 let lease = self.deadlines.earliest().map(|(_, lease)| lease);
@@ -264,7 +272,7 @@ impl State {
 
     /// Returns whether the command may still run, or background work for which the run waits.
     pub(super) fn has_work_left(&self) -> bool {
-        self.status.is_none_or(|status| self.policy.wait_for_background && matches!(status, Status::Exited(_)))
+        !self.is_finished && !matches!(self.status, Some(Status::Killed(_)))
     }
 
     /// Returns when dlock stops to wait for processes that it kills `now`. With its lease, it keeps the key until they have ended.
@@ -289,7 +297,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::{Action, Policy, State, StopReason};
+    use super::{Action, Awaited, Policy, State, StopReason};
     use crate::clock::{BootInstant, Deadline};
     use crate::event::{ChildEvent, Event, Status};
     use crate::joint_deadline::{JointDeadline, LeaseNumber};
@@ -308,7 +316,7 @@ mod tests {
 
     fn state(stop_when_lost: bool, max_run: Option<u64>) -> State {
         let max_run = max_run.map(Duration::from_secs);
-        let policy = Policy { stop_when_lost, kill_after: KILL_AFTER, max_run, wait_for_background: false };
+        let policy = Policy { stop_when_lost, kill_after: KILL_AFTER, max_run, awaited: Awaited::Work };
         let mut deadlines = JointDeadline::default();
         deadlines.add(*LEASE, None);
         State::new(policy, deadlines, START)
@@ -338,7 +346,7 @@ mod tests {
             assert_eq!(state.next(START, Event::Signal(signal)), [Action::Forward(signal)]);
         }
         assert_eq!(state.due(), None);
-        assert_eq!(state.next(START, child(ChildEvent::Ended(Status::Exited(3)))), [Action::Finish]);
+        assert_eq!(state.next(START, child(ChildEvent::Finished(Status::Exited(3)))), [Action::Finish]);
         assert_eq!((state.status, state.stop_reason), (Some(Status::Exited(3)), None));
     }
 

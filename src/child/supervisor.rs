@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use nix::libc;
 use nix::unistd::Pid;
 
-use super::message::GuardianMessage;
+use super::message::{GuardianMessage, Work};
 use super::supervise::{Action, State};
 use super::waiting_signals::WaitingSignals;
-use super::{Guardian, News, Outcome, StopReason, release_stdio, warn_of_kill, warn_of_protected};
+use super::{Guardian, News, Outcome, StopReason, release_stdin, release_stdout, warn_of_kill, warn_of_protected};
 use crate::clock::BootInstant;
-use crate::event::{ChildEvent, Event};
+use crate::event::Event;
 use crate::event_loop::EventLoop;
 use crate::joint_deadline::JointDeadline;
 
@@ -22,6 +22,8 @@ pub(crate) struct Supervisor<'a> {
     actions: VecDeque<Action>,
     waiting_signals: WaitingSignals,
     command: Option<Pid>,
+    /// The background work that the caller has yet to name.
+    pub(crate) awaited_work: Option<Work>,
     is_orphaned: bool,
     /// Whether the guardian has refused to start the command.
     is_refused: bool,
@@ -40,13 +42,17 @@ impl<'a> Supervisor<'a> {
             actions: VecDeque::new(),
             waiting_signals: WaitingSignals::default(),
             command: None,
+            awaited_work: None,
             is_orphaned: false,
             is_refused: false,
             is_replaced: false,
         }
     }
 
-    /// Does the same as [`Guardian::supervise`]. Returns `None` at the time `until`, and after [`Event::Waited`].
+    /// Supervises the command until its work has ended. If dlock stops it, until all its processes have ended.
+    ///
+    /// Returns `None` at the time `until`, after [`Event::Waited`], and when there is [`Self::awaited_work`]. `announce` is called
+    /// once for each [`StopReason`]. A command that can no longer be guarded is stopped with [`StopReason::Lost`], whatever the policy.
     pub(crate) fn run(
         &mut self,
         events: &mut EventLoop,
@@ -68,7 +74,7 @@ impl<'a> Supervisor<'a> {
                 let news = guardian.wait(events, due, !self.waiting_signals.is_empty());
                 is_interrupted = match news {
                     News::Time => until.is_some_and(|until| until.left().is_zero()),
-                    _ => matches!(news, News::Event(Event::Waited)),
+                    _ => matches!(news, News::Event(Event::Waited) | News::Awaiting(_)),
                 };
                 self.learn(news);
                 continue;
@@ -113,12 +119,30 @@ impl<'a> Supervisor<'a> {
     }
 
     fn learn(&mut self, news: News) {
-        if let News::Event(Event::Child(ChildEvent::Started(pid))) = news {
-            self.command = Some(Pid::from_raw(pid));
-            release_stdio();
+        let (guardian, state, now) = (self.guardian, &mut self.state, BootInstant::now());
+        // Only the first failure is announced.
+        let mut fail =
+            |why| if guardian.has_failed.swap(true, Ordering::Relaxed) { Vec::new() } else { state.fail(now, why) };
+        match news {
+            News::Started { command, witness } => {
+                self.command = Some(Pid::from_raw(command));
+                guardian.witness.store(witness.unwrap_or_default(), Ordering::Relaxed);
+                release_stdin();
+                release_stdout();
+            }
+            News::SyscallFailed(failure) => self.actions.extend(fail(format!("{failure}; stopping the command"))),
+            News::NotStarted(failure) => {
+                self.is_refused = true;
+                self.actions.extend(fail(format!("{failure}; the command was not started")));
+                self.actions.push_back(Action::Finish);
+            }
+            News::BackgroundKilled(number) => guardian.background_signal.store(number, Ordering::Relaxed),
+            News::Awaiting(work) => self.awaited_work = Some(work),
+            News::ProtectedStep(pid) => self.actions.push_back(Action::WarnOfProtected(pid)),
+            News::KilledOverdue => state.has_killed_overdue = true,
+            News::Event(event) => self.actions.extend(state.next(now, event)),
+            News::Time => self.actions.extend(state.tick(now)),
         }
-        self.is_refused |= matches!(news, News::NotStarted(_));
-        self.actions.extend(self.guardian.decide(&mut self.state, news));
     }
 
     fn send(&mut self, message: &GuardianMessage) {
@@ -134,7 +158,7 @@ impl<'a> Supervisor<'a> {
         let kills_work = self.state.has_work_left() && !has_refused && !guardian.has_failed();
         // If dlock has killed a guardian that was late with a stop, the reason of that stop is the result.
         self.is_orphaned = kills_work && !self.is_replaced;
-        if kills_work && guardian.policy.wait_for_background {
+        if kills_work && self.state.status.is_some() {
             guardian.background_signal.store(libc::SIGKILL, Ordering::Relaxed);
         }
         guardian.kill();

@@ -9,25 +9,20 @@ pub(super) const SHELL_STRING: &str = "shell_string";
 
 /// Returns `-x`, which asks for the default. As in flock, the last of `-s` and `-x` counts.
 pub(super) fn exclusive_option() -> Arg {
-    hidden_flag("exclusive", 'x').short_alias('e').overrides_with("shared").conflicts_with("slots")
+    let flag = Arg::new("exclusive").short('x').short_alias('e').long("exclusive").action(ArgAction::SetTrue);
+    flag.overrides_with_all(["exclusive", "shared"]).conflicts_with("slots").hide(true)
 }
 
-/// Returns `-c`, and `-o`, which asks for the default.
-pub(super) fn command_options() -> [Arg; 2] {
-    let shell_string = Arg::new(SHELL_STRING)
+/// Returns `-c`.
+pub(super) fn command_option() -> Arg {
+    Arg::new(SHELL_STRING)
         .short('c')
         .long("command")
         .value_name("STRING")
         .value_parser(value_parser!(OsString))
         .conflicts_with("command")
         .help("Run STRING with sh -c, in place of CMD")
-        .help_heading("Command");
-    [shell_string, hidden_flag("close", 'o').conflicts_with("wait_for_background")]
-}
-
-/// Returns a flag that the help does not show, and that may be repeated.
-fn hidden_flag(long: &'static str, short: char) -> Arg {
-    Arg::new(long).short(short).long(long).action(ArgAction::SetTrue).overrides_with(long).hide(true)
+        .help_heading("Command")
 }
 
 /// Returns the command that runs the string of `-c`, or `None` if the line has no such option.

@@ -10,10 +10,11 @@ use super::args::{Global, Run};
 use super::suggestions;
 
 /// The options that fit a job, by their long names.
-const FITTING: [&str; 20] = [
+const FITTING: [&str; 21] = [
     "alarm-after",
     "also",
     "attempts",
+    "close",
     "grace",
     "ignore-pause",
     "kill-after",

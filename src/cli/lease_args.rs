@@ -14,7 +14,7 @@ const NOT_WITH_REPLACE: [&str; 3] = ["nonblock", "shared", "if_fence"];
 #[derive(Debug, Default, Args)]
 #[command(
     override_usage = "dlock run KEY [OPTIONS] -- CMD [ARG]...\n       dlock run KEY [OPTIONS] -c STRING",
-    args = flock::command_options(),
+    arg = flock::command_option(),
     arg = flock::exclusive_option()
 )]
 #[expect(clippy::struct_field_names, reason = "the fields have the names of the options")]
@@ -57,7 +57,16 @@ pub(crate) struct Run {
     /// If the lock is lost, stop the command or let it continue: stop, continue [default: stop]
     #[arg(long, value_name = "WHAT", help_heading = "Command", hide_possible_values = true)]
     pub(crate) on_lost: Option<OnLost>,
-    /// Hold the lock until the background processes of the command have ended, too
+    /// Release the lock when the command ends, even if background processes still have its output
+    #[arg(
+        short = 'o',
+        long,
+        help_heading = "Command",
+        overrides_with = "close",
+        conflicts_with = "wait_for_background"
+    )]
+    pub(crate) close: bool,
+    /// Hold the lock until all background processes of the command have ended, even daemons
     #[arg(long, help_heading = "Command")]
     pub(crate) wait_for_background: bool,
     /// Write a JSON report of the run to FILE
@@ -245,4 +254,7 @@ pub(crate) struct Guard {
     /// The fencing token of the lock that the command runs under [default: DLOCK_FENCE]
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     pub(crate) fence: Option<OsString>,
+    /// Release the resource when the command ends, even if background processes still have its output
+    #[arg(short = 'o', long)]
+    pub(crate) close: bool,
 }

@@ -25,6 +25,7 @@ stable_ids! {
     NotFound "not-found"
     // A run.
     Waiting "waiting"
+    Background "background"
     Done "done"
     Superseded "superseded"
     Removed "removed"

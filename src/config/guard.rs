@@ -53,7 +53,7 @@ impl GuardPlan {
                  command; run it inside 'dlock run', or use '--fence N'"
             ))),
         }?;
-        let run = args::Run { key: guard.resource, command: guard.command, ..args::Run::default() };
+        let run = args::Run { key: guard.resource, command: guard.command, close: guard.close, ..args::Run::default() };
         let mut run = RunOptions::from_args(run, &settings)?;
         // The owner in the environment is that of the lock, not of the resource.
         run.request.details.terms.owner = None;

@@ -12,7 +12,7 @@ use super::duration::{parse_duration, parse_period, positive};
 use super::settings::Settings;
 use super::user_name::user_name;
 use super::{flag, key, once};
-use crate::child::{MAX_SIGNS_OF_LIFE, Policy, Program};
+use crate::child::{Awaited, MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
 use crate::exit::{Code, ExitError};
@@ -135,6 +135,11 @@ impl RunOptions {
         let key = key(&run.key)?;
         let also = other_keys(&key, &run.also)?;
         let once_per = once::period(&run)?;
+        let awaited = match (run.close, run.wait_for_background) {
+            (true, _) => Awaited::Command,
+            (_, true) => Awaited::All,
+            _ => Awaited::Work,
+        };
         let mut command = run.command.into_iter();
         let name = command.next().filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| ExitError::usage("the command has no name"))?;
@@ -155,7 +160,7 @@ impl RunOptions {
                 stop_when_lost: run.on_lost.unwrap_or_default() == OnLost::Stop,
                 kill_after,
                 max_run: flag("--max-run", run.max_run.as_deref(), positive)?.map(|max_run| max_run.value),
-                wait_for_background: run.wait_for_background,
+                awaited,
             },
         })
     }

@@ -33,12 +33,12 @@ pub const NOT_IN_TIME: &str =
 /// The events that the guardian reports about the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChildEvent {
-    /// The command runs with this process id.
-    Started(i32),
     /// The command could not be started. The value is the `errno`.
     Failed(i32),
     /// The command has ended. Processes that it started may still run.
     Ended(Status),
+    /// The command has exited, and so have all processes that the run waits for. Daemons may still run.
+    Finished(Status),
     /// The deadline of the lease has passed, so the guardian kills the command.
     Expired,
     /// This process belongs to another user, and the guardian may not kill it. It waits for the end of that process.

@@ -26,7 +26,7 @@ pub(crate) use self::background_process::Forked;
 use self::release_notice::{Listener, Notice};
 use self::watched::WatchedProcess;
 use self::work::Work;
-use crate::child::Policy;
+use crate::child::{Awaited, Policy};
 use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::RequestOptions;
@@ -71,7 +71,7 @@ impl Keeper {
     pub(crate) fn fork(pid: i32, ttl: Option<&str>, settings: &Settings) -> Result<Forked<Self>, ExitError> {
         let process = find_process(Pid::from_raw(pid))?;
         let kill_after = settings.kill_after(None, &settings.ttl(ttl)?)?.value;
-        let policy = Policy { stop_when_lost: true, kill_after, max_run: None, wait_for_background: false };
+        let policy = Policy { stop_when_lost: true, kill_after, max_run: None, awaited: Awaited::Command };
         let forked = BackgroundProcess::fork(KEEPER_NAME);
         Ok(match forked.map_err(|error| ExitError::os("cannot start the keeper", &error))? {
             Forked::Parent(status) => Forked::Parent(status),

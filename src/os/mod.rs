@@ -3,11 +3,13 @@
 pub(crate) mod c_library;
 pub(crate) mod channel;
 pub mod clock;
+pub(crate) mod enclosing_runs;
 pub(crate) mod forced_exit;
 pub(crate) mod mutex;
 pub(crate) mod overtime;
 pub mod process;
 pub(crate) mod progress;
+pub(crate) mod run_output;
 pub(crate) mod send_time;
 pub mod signal;
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::{LazyLock, Mutex};
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
-use nix::unistd::{Pid, getppid};
+use nix::unistd::{Pid, gethostname};
 
 use super::mutex::lock;
 use crate::clock::BootInstant;
@@ -30,6 +30,41 @@ pub struct ProcessIdentity {
     start: u64,
     namespace: u64,
     boot: u32,
+}
+
+/// The part of a [`ProcessIdentity`] that is set in a real boot id. It is zero if the id is hidden.
+const BOOT_IS_KNOWN: u32 = 0xffff_0000;
+
+/// A process, by its id for system calls and by its id in `/proc`.
+///
+/// The two differ if this process has entered a pid namespace without mounting a new `/proc`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Process {
+    pub(crate) pid: Pid,
+    pub(crate) in_proc: i32,
+}
+
+impl Process {
+    /// Returns a process whose ids are the same.
+    pub(crate) const fn new(pid: i32) -> Self {
+        Self { pid: Pid::from_raw(pid), in_proc: pid }
+    }
+
+    pub(crate) fn own() -> Self {
+        let pid = Pid::this();
+        let in_proc = fs::read_link("/proc/self").ok().and_then(|id| id.to_str()?.parse().ok());
+        Self { pid, in_proc: in_proc.unwrap_or(pid.as_raw()) }
+    }
+
+    /// Returns when the process was started, in clock ticks since boot. Returns `None` if it has ended.
+    pub(crate) fn start(self) -> Option<u64> {
+        Stat::read(self.in_proc)?.start_if_alive()
+    }
+
+    /// Returns whether the process may have been started after `moment`.
+    pub(crate) fn may_be_younger(self, moment: BootInstant) -> bool {
+        self.start().is_some_and(|start| may_have_started_after(start, moment))
+    }
 }
 
 /// Returns the text of a file below `/proc`, or `None` if it cannot be read.
@@ -129,6 +164,10 @@ impl Stat {
         self.status.filter(|_| self.is_dead && self.start == start)
     }
 
+    pub(crate) fn is_named(&self, name: &std::ffi::CStr) -> bool {
+        self.name.as_bytes() == name.to_bytes()
+    }
+
     /// Returns whether the process waits for an event.
     pub(crate) const fn is_asleep(&self) -> bool {
         self.is_asleep
@@ -160,10 +199,9 @@ pub(crate) fn exists(pid: i32) -> bool {
     pid > 0 && sys::kill(Pid::from_raw(pid), 0) != Err(Errno::ESRCH)
 }
 
-/// Returns the text of the [`ProcessIdentity`] of a live process. It has 0 for a boot id that is hidden.
+/// Returns the text of the [`ProcessIdentity`] of a live process.
 pub(crate) fn unique_name(pid: i32) -> Option<String> {
-    let start = Stat::read(pid)?.start_if_alive()?;
-    Some(ProcessIdentity::in_boot(pid, start, boot_id().unwrap_or_default())?.to_string())
+    ProcessIdentity::of(pid).map(|identity| identity.to_string())
 }
 
 /// Returns the ids of this process and of its ancestors.
@@ -180,18 +218,30 @@ impl ProcessIdentity {
     /// Returns the identity of this process, or `None` if `/proc` does not tell.
     #[must_use]
     pub fn own() -> Option<Self> {
-        let pid = Pid::this().as_raw();
-        Self::with_start(pid, Stat::read(pid)?.start)
+        Self::of(Pid::this().as_raw())
+    }
+
+    /// Returns the identity of a live process of this pid namespace.
+    pub(crate) fn of(pid: i32) -> Option<Self> {
+        Self::with_start(pid, Process::new(pid).start()?)
     }
 
     fn with_start(pid: i32, start: u64) -> Option<Self> {
-        Self::in_boot(pid, start, boot_id()?)
-    }
-
-    fn in_boot(pid: i32, start: u64, [a, b, c, d, ..]: [u8; 16]) -> Option<Self> {
         let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
         let namespace = namespace.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
-        Some(Self { pid, start, namespace, boot: u32::from_be_bytes([a, b, c, d]) })
+        let boot = match boot_id() {
+            Some([a, b, c, d, ..]) => u32::from_be_bytes([a, b, c, d]),
+            // The name of the host at least tells machines apart.
+            None => crc32fast::hash(gethostname().ok()?.as_encoded_bytes()) & !BOOT_IS_KNOWN,
+        };
+        Some(Self { pid, start, namespace, boot })
+    }
+
+    /// Returns whether `text` names this process. The boot does not count if it was hidden from just one of the two readers.
+    pub(crate) fn is_named_by(&self, text: &str) -> bool {
+        let Ok(other) = text.parse::<Self>() else { return false };
+        let is_comparable = (self.boot & BOOT_IS_KNOWN == 0) == (other.boot & BOOT_IS_KNOWN == 0);
+        *self == Self { boot: if is_comparable { other.boot } else { self.boot }, ..other }
     }
 
     /// Returns the process id.
@@ -273,72 +323,6 @@ pub(crate) fn is_helper(pid: Pid) -> bool {
 #[must_use]
 pub fn program(pid: i32) -> Option<String> {
     Stat::read(pid).map(|stat| stat.name)
-}
-
-/// A `dlock run` that waits for a command from which this process descends.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EnclosingRun {
-    /// The process that holds the key.
-    pub dlock: ProcessIdentity,
-    /// The child of the guardian from which this process descends.
-    command: i32,
-    /// The first child of the guardian, which is the command, if the kernel lists children.
-    first_child: Option<i32>,
-    /// Whether the run has the option `--wait-for-background`.
-    waits_for_background: bool,
-    /// The outermost run inside this one that has that option, and so lasts as long as this process.
-    waiting_run: Option<i32>,
-}
-
-impl EnclosingRun {
-    /// Returns whether the run may end before this process, because it is a background job.
-    ///
-    /// A shell makes a background job ignore SIGINT. If the whole command ignores it, this cannot tell, and returns true.
-    #[must_use]
-    pub fn may_end_first(&self) -> bool {
-        // An orphan gets the guardian as its parent, after the command.
-        let is_orphan = self.first_child.is_some_and(|first| first != self.command);
-        let ignores_interrupt = self.waiting_run.map_or_else(
-            || sys::is_ignored(Signal::SIGINT),
-            |pid| {
-                let status = read_proc(&format!("{pid}/status"));
-                status.is_none_or(|status| SignalMask::parse(&status, "SigIgn").contains(Signal::SIGINT))
-            },
-        );
-        !self.waits_for_background && (is_orphan || ignores_interrupt)
-    }
-}
-
-/// Returns whether a dlock process has the option `--wait-for-background`, which only the command line can give.
-fn waits_for_background(dlock: i32) -> bool {
-    let arguments = read_proc(&format!("{dlock}/cmdline")).unwrap_or_default();
-    arguments.split('\0').take_while(|word| *word != "--").any(|word| word == "--wait-for-background")
-}
-
-/// Returns the runs around this process, innermost first.
-///
-/// It finds them without their environment, which `sudo` and `env -i` remove.
-#[must_use]
-pub fn enclosing_runs() -> Vec<EnclosingRun> {
-    let (mut runs, mut waiting_run) = (Vec::new(), None);
-    let (mut command, mut pid) = (Pid::this().as_raw(), getppid().as_raw());
-    // A process that ends while it is read has no parent here, so there is no endless loop.
-    while pid > 1
-        && let Some(stat) = Stat::read(pid)
-    {
-        if stat.name.as_bytes() == GUARDIAN_NAME.to_bytes()
-            && let Some(dlock) = Stat::read(stat.parent)
-            && let Some(dlock) = ProcessIdentity::with_start(stat.parent, dlock.start)
-        {
-            let children = read_proc(&format!("{pid}/task/{pid}/children")).unwrap_or_default();
-            let first_child = children.split_ascii_whitespace().next().and_then(|first| first.parse().ok());
-            let waits_for_background = waits_for_background(stat.parent);
-            runs.push(EnclosingRun { dlock, command, first_child, waits_for_background, waiting_run });
-            waiting_run = waits_for_background.then_some(stat.parent).or(waiting_run);
-        }
-        (command, pid) = (pid, stat.parent);
-    }
-    runs
 }
 
 #[cfg(test)]

@@ -103,14 +103,15 @@ pub fn hide_in_arguments(secret: &[u8]) {
     }
 }
 
-/// Replaces the arguments that `/proc/PID/cmdline` shows with `name`, or with as much of it as the first one has room for.
+/// Replaces the arguments that `/proc/PID/cmdline` shows with the words of `line`. Each word is cut to the length of the argument.
 ///
 /// The caller must have copied the arguments before, and no other thread may read them.
-pub fn replace_arguments(name: &[u8]) {
+pub fn replace_arguments(line: &[u8]) {
     let arguments = ARGUMENTS.load(Ordering::Relaxed);
     if arguments.is_null() {
         return;
     }
+    let mut words = line.split(|byte| *byte == b' ');
     for index in 0..ARGUMENT_COUNT.load(Ordering::Relaxed) {
         // SAFETY: as in `hide_in_arguments`.
         let argument = unsafe {
@@ -118,9 +119,7 @@ pub fn replace_arguments(name: &[u8]) {
             std::slice::from_raw_parts_mut(start.cast::<u8>(), libc::strlen(start))
         };
         argument.fill(0);
-        if index == 0 {
-            argument.iter_mut().zip(name).for_each(|(byte, new)| *byte = *new);
-        }
+        argument.iter_mut().zip(words.next().unwrap_or_default()).for_each(|(byte, new)| *byte = *new);
     }
 }
 
@@ -278,27 +277,17 @@ unsafe fn vfork<F: FnMut()>(mut run: F, stack_size: usize) -> Result<Pid, Errno>
     Errno::result(unsafe { libc::clone(call::<F>, top.cast(), flags, (&raw mut run).cast()) }).map(Pid::from_raw)
 }
 
-/// Calls `send` in a process group of its own, and waits until it is done.
+/// Returns whether the descriptors of two processes refer to the same open file, and not only to the same path.
 ///
-/// Versions of sudo before 1.9.13 ignore signals that come from their own process group.
-///
-/// # Panics
-/// As [`fork`].
-pub fn from_other_group(send: impl Fn()) {
-    match fork() {
-        Ok(ForkResult::Child) => {
-            let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
-            send();
-            end_fork()
-        }
-        Ok(ForkResult::Parent { child }) => {
-            // A STOP to this process group can reach the child just before it leaves. The group's CONT then misses it.
-            while let Ok(Some((_, WaitStatus::Stopped(_)))) = wait(Some(child), WaitPidFlag::WUNTRACED) {
-                let _ = kill(child, libc::SIGCONT);
-            }
-        }
-        Err(_) => send(),
-    }
+/// # Errors
+/// The `errno` of kcmp(2).
+pub(crate) fn is_same_open_file(first: (Pid, RawFd), second: (Pid, RawFd)) -> Result<bool, Errno> {
+    const KCMP_FILE: libc::c_long = 0;
+    let [pid, fd, other_pid, other_fd] =
+        [first.0.as_raw(), first.1, second.0.as_raw(), second.1].map(libc::c_long::from);
+    // SAFETY: this kind of comparison touches no memory.
+    Errno::result(unsafe { libc::syscall(libc::SYS_kcmp, pid, other_pid, KCMP_FILE, fd, other_fd) })
+        .map(|order| order == 0)
 }
 
 /// A change of a child that wait(2) reports.
@@ -391,7 +380,7 @@ impl SignalState {
         unsafe { command.pre_exec(move || Ok(self.apply(parent)?)) };
     }
 
-    /// Starts a program with these settings, so that it dies when this process dies.
+    /// Starts a program with these settings, so that it dies when this process dies. It joins the process `group`, if one is given.
     ///
     /// `words` are the name of the program and its arguments, and `env` is the whole environment. The search for the
     /// program uses the `PATH` of this process. The process must have one thread and no signal handlers, like the guardian.
@@ -401,7 +390,7 @@ impl SignalState {
     ///
     /// # Panics
     /// Never: each list ends with a null pointer.
-    pub(crate) fn spawn(self, words: &[&CStr], env: &[&CStr]) -> Result<Pid, Errno> {
+    pub(crate) fn spawn(self, words: &[&CStr], env: &[&CStr], group: Option<Pid>) -> Result<Pid, Errno> {
         let pointers = |list: &[&CStr]| -> Vec<*const libc::c_char> {
             list.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect()
         };
@@ -409,7 +398,8 @@ impl SignalState {
         let parent = Pid::this();
         let mut failure = None;
         let run = || {
-            failure = self.apply(parent).err().or_else(|| {
+            let joined = group.map_or(Ok(()), |group| setpgid(Pid::from_raw(0), group));
+            failure = joined.and_then(|()| self.apply(parent)).err().or_else(|| {
                 // SAFETY: `words` and `env` are lists of zero-terminated strings, and end with a null pointer.
                 unsafe { libc::execvpe(words[0], words.as_ptr(), env.as_ptr()) };
                 Some(Errno::last())

@@ -35,8 +35,7 @@ pub(super) fn send(channel: &OwnedFd, job: &Job, global: &args::Global) -> io::R
     // An upgrade may have replaced the file of the program. This path still has the version that knows the messages.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("dlock").args(["run", shown_name(job)]).env(MARKER, "0");
-    // Nested runs look for the second option.
-    let is_shown = |word: &&OsString| word.as_bytes().starts_with(b"--schedule=") || *word == "--wait-for-background";
+    let is_shown = |word: &&OsString| word.as_bytes().starts_with(b"--schedule=");
     command.args(arguments.iter().take_while(|word| *word != "--").filter(is_shown));
     Ok(command)
 }

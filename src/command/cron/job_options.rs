@@ -90,6 +90,10 @@ impl JobOptions {
         if self.replaces {
             words.push("--replace".into());
         }
+        // A wait for background work would let a command that has failed run on, which counts as a success.
+        if self.overlaps && self.others.iter().all(|option| option.name != "wait-for-background") {
+            words.push("--close".into());
+        }
         words.push(format!("--attempts={}", self.attempts));
         if let Some(window) = &self.start_within {
             words.push(format!("--start-within={window}"));

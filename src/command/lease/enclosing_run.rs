@@ -11,7 +11,7 @@ use crate::config::settings::Settings;
 use crate::holder::WaitProgress;
 use crate::keeper::kept;
 use crate::model::{Holder, Key, LeaseId};
-use crate::process::{self, EnclosingRun};
+use crate::os::enclosing_runs::{EnclosingRun, enclosing_runs};
 use crate::store::Store;
 
 /// Starts to show the progress of a wait. Returns `None` if the holder waits for this process, so that it would never end.
@@ -23,7 +23,7 @@ pub(in crate::command) fn start_wait(
 ) -> Option<Box<dyn WaitProgress>> {
     // Only a process inside a run needs the request.
     let holders = || store.inspect_head(key).ok().flatten().map(|record| record.holders);
-    if let Some(run) = process::enclosing_runs().first().and_then(|_| holding_run(&holders()?)) {
+    if let Some(run) = enclosing_runs().first().and_then(|_| holding_run(&holders()?)) {
         if !run.may_end_first() {
             return None;
         }
@@ -38,21 +38,20 @@ pub(in crate::command) fn start_wait(
 
 /// Returns the enclosing run that holds the key, if it is the only holder.
 fn holding_run(holders: &[Holder]) -> Option<EnclosingRun> {
-    let runs = process::enclosing_runs();
+    let runs = enclosing_runs();
     let run_of = |holder: &Holder| runs.iter().find(|run| is_inside(run, holder)).cloned();
     holders.iter().filter(|holder| holder.pause.is_none()).map(run_of).collect::<Option<Vec<_>>>()?.pop()
 }
 
 /// Returns whether a run has acquired a lease, or has entered it for its owner.
 fn is_inside(run: &EnclosingRun, holder: &Holder) -> bool {
-    let own = Some(run.dlock.to_string());
-    holder.info.process == own || holder.steps().any(|step| step.process == own)
+    let mut processes = holder.info.process.iter().chain(holder.steps().flat_map(|step| &step.process));
+    processes.any(|process| run.dlock.is_named_by(process))
 }
 
 /// Returns whether a stop of this holder would stop this process, too.
 pub(in crate::command) fn surrounds_this_process(holder: &Holder) -> bool {
-    process::enclosing_runs().iter().any(|run| is_inside(run, holder))
-        || holder.has_keeper() && !kept::is_for_stranger(holder)
+    enclosing_runs().iter().any(|run| is_inside(run, holder)) || holder.has_keeper() && !kept::is_for_stranger(holder)
 }
 
 /// Returns whether one of the holders is an enclosing run that ends only after this process.

@@ -6,8 +6,8 @@ use nix::sys::signal::Signal;
 use super::overlap::Overlap;
 use super::report::{self, RunReport};
 use super::{Run, Supervision, start_error};
-use crate::child::{Outcome, Policy, StopReason, Supervisor};
-use crate::codes::{MessageCode, log_error};
+use crate::child::{Awaited, Outcome, Policy, StopReason, Supervisor, Work};
+use crate::codes::{MessageCode, log_error, log_warn};
 use crate::command::lease::acquire;
 use crate::command::view::messages;
 use crate::config::RunOptions;
@@ -59,6 +59,14 @@ impl Run<'_> {
             if let Some(outcome) = outcome {
                 break outcome;
             }
+            if let Some(Work { pid, name }) = supervisor.awaited_work.take() {
+                log_warn!(
+                    Background,
+                    "'{}' stays taken until '{name}' (process {pid}) has ended, which the command has left behind; if that is a \
+                     daemon, redirect its stdout and stderr, start it with setsid, or give dlock '-o'",
+                    plan.request.key
+                );
+            }
             if let Some(overlap) = &mut overlap {
                 overlap.advance(&mut supervisor, &mut self.leases, events.sender(), self.report);
             }
@@ -67,7 +75,7 @@ impl Run<'_> {
             overlap.finish(&plan.request.key, self.report);
         }
         self.report.set_command_status(outcome.status);
-        // A run that waits for background work fails if that work is killed.
+        // The run fails if the background work that it has waited for was cut off.
         if let Some(number) = guardian.background_signal()
             && (outcome.orphaned || outcome.status == Some(Status::Exited(0)))
         {
@@ -157,7 +165,7 @@ fn conclude(plan: &RunOptions, outcome: &Outcome, lost: Option<&Key>, report: &m
         report.set_outcome(outcome, message);
     };
     if outcome.orphaned {
-        let killed = if plan.policy.wait_for_background { "all processes of the command" } else { "the command" };
+        let killed = if plan.policy.awaited == Awaited::All { "all processes of the command" } else { "the command" };
         let message = format!("'{key}': the guardian was killed, and {killed} with it");
         match outcome.verdict {
             None => fail(MessageCode::GuardianKilled, report::Outcome::Error, message),

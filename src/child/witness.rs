@@ -1,0 +1,146 @@
+//! The witness: a child of the guardian that stays in the process group of dlock, and reports the signals that it gets.
+//!
+//! The guardian leaves that group, so that it survives a SIGKILL for the whole group. It leaves the session, too. A parent in
+//! another group of the same session would let Ctrl-Z stop a command that no shell can continue, as under `ssh -t`.
+
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
+use std::time::Duration;
+use std::{io, iter};
+
+use nix::libc::{SIGKILL, STDERR_FILENO, STDOUT_FILENO};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use nix::sys::signalfd::SignalFd;
+use nix::unistd::{ForkResult, Pid, close, getpgrp, setpgid, setsid};
+use serde::{Deserialize, Serialize};
+
+use crate::clock::BootInstant;
+use crate::os::channel;
+use crate::sys;
+
+/// The name of the process. `pkill lock` must not find it: dlock would take that for a signal to the whole group.
+const NAME: &std::ffi::CStr = c"witness";
+
+const THIS: Pid = Pid::from_raw(0);
+
+/// The witness, as the guardian sees it.
+pub(super) struct Witness {
+    pub(super) pid: Pid,
+    socket: OwnedFd,
+    /// Whether the witness has answered the last question.
+    pub(super) has_answered: bool,
+}
+
+/// A message of the witness.
+#[derive(Serialize, Deserialize)]
+enum Statement {
+    /// The signal with this number has arrived at this time since boot.
+    Received(i32, Duration),
+    /// All signals that had arrived before a question have been reported.
+    Answer,
+}
+
+/// Leaves the process group of dlock before the command starts. Returns the group that the command has to join.
+///
+/// Returns `None` if the guardian stays for now, because the group has no id in this pid namespace.
+pub(super) fn leave_group() -> Option<Pid> {
+    let group = getpgrp();
+    (group != THIS && setpgid(THIS, THIS).is_ok()).then_some(group)
+}
+
+impl Witness {
+    /// Starts the witness after the command, and leaves the session. `group` is the result of [`leave_group`].
+    ///
+    /// The witness reads `signals`, and closes the `private` descriptors.
+    ///
+    /// # Errors
+    /// If the kernel refuses a further process. The guardian is then back in the group.
+    pub(super) fn start(group: Option<Pid>, signals: &SignalFd, private: &[RawFd]) -> io::Result<Self> {
+        let started = Self::fork(signals, private);
+        // These calls concern this process and its child in one session. They fail only if the whole group was killed.
+        match (&started, group) {
+            (Ok(witness), Some(group)) => {
+                // The leader of a group cannot start a session. So the guardian first moves to a group of the witness.
+                for (process, group) in [(witness.pid, witness.pid), (THIS, witness.pid), (witness.pid, group)] {
+                    let _ = setpgid(process, group);
+                }
+                let _ = setsid();
+            }
+            (Ok(_), None) => drop(setsid()),
+            (Err(_), Some(group)) => drop(setpgid(THIS, group)),
+            (Err(_), None) => {}
+        }
+        started
+    }
+
+    fn fork(signals: &SignalFd, private: &[RawFd]) -> io::Result<Self> {
+        let (socket, other_end) = channel::pair()?;
+        if let ForkResult::Parent { child } = sys::fork()? {
+            return Ok(Self { pid: child, socket, has_answered: true });
+        }
+        for fd in [socket.as_raw_fd(), STDOUT_FILENO, STDERR_FILENO].iter().chain(private) {
+            let _ = close(*fd);
+        }
+        let _ = prctl::set_name(NAME);
+        sys::replace_arguments(NAME.to_bytes());
+        // An error means that the guardian has ended.
+        let _ = report_signals(&other_end, signals);
+        sys::end_fork()
+    }
+
+    /// Asks for all signals that have arrived so far. Returns `false` if the witness has not even answered the last question.
+    pub(super) fn ask(&mut self) -> bool {
+        if !self.has_answered || channel::send(&self.socket, &(), &[]).is_err() {
+            return false;
+        }
+        self.has_answered = false;
+        true
+    }
+
+    /// Returns the signals that the witness has reported since the last call, with their times.
+    pub(super) fn signals(&mut self) -> Vec<(i32, BootInstant)> {
+        let next = || channel::is_ready(&self.socket).then(|| channel::receive(&self.socket).ok().flatten()).flatten();
+        let mut signals = Vec::new();
+        for (statement, _) in iter::from_fn(next) {
+            match statement {
+                Statement::Received(number, at) => signals.push((number, BootInstant::since_boot(at))),
+                Statement::Answer => self.has_answered = true,
+            }
+        }
+        signals
+    }
+
+    /// Returns a descriptor that is readable when the witness has reported something.
+    pub(super) fn news(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+
+    /// Kills the witness. The caller has not waited for it, so the id is still its own.
+    pub(super) fn kill(&self) {
+        let _ = sys::kill(self.pid, SIGKILL);
+    }
+}
+
+/// Reports signals and answers questions, until the guardian ends.
+fn report_signals(socket: &OwnedFd, signals: &SignalFd) -> io::Result<()> {
+    // Do not outlive the guardian, even if this process is stopped.
+    prctl::set_pdeathsig(Signal::SIGKILL)?;
+    let tell = |statement: Statement| {
+        poll(&mut [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE)?;
+        channel::send(socket, &statement, &[])
+    };
+    loop {
+        poll(&mut [socket.as_fd(), signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN)), PollTimeout::NONE)?;
+        let is_asked = channel::is_ready(socket);
+        if is_asked && channel::receive::<()>(socket)?.is_none() {
+            return Ok(());
+        }
+        while let Some(info) = signals.read_signal()? {
+            tell(Statement::Received(info.ssi_signo.cast_signed(), BootInstant::now().as_duration()))?;
+        }
+        if is_asked {
+            tell(Statement::Answer)?;
+        }
+    }
+}
