@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::SystemTime;
-use std::{io, mem};
+use std::{env, io, mem};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
@@ -135,6 +135,7 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
 fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<RequestOptions, ExitError> {
     config::warn_of_lock_file(&acquire.key, &settings.store.value);
     config::warn_of_descriptor(&acquire.key);
+    let misleading = check_not_misleading(acquire);
     let (caller, program) = caller();
     let terms = mem::take(&mut acquire.terms);
     let mut options = RequestOptions::from_args(config::key(&acquire.key)?, terms, program, settings)?;
@@ -144,10 +145,30 @@ fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<Requ
     if acquire.replace {
         replace::demand(&mut options)?;
     }
+    // The error of an invalid option says more.
+    misleading?;
     // The lease belongs to no process, so no later one has to recognise its holder.
     options.requester.process = None;
     options.details.is_resource = true;
     Ok(options)
+}
+
+/// Fails if the caller could go on as the holder of a key that it does not hold.
+fn check_not_misleading(args::Acquire { terms, while_pid, .. }: &args::Acquire) -> Result<(), ExitError> {
+    let variable = env::var_os("DLOCK_OWNER").filter(|_| terms.owner.is_none());
+    let has_owner = terms.owner.is_some() || variable.is_some();
+    let problem = if terms.conflict_exit_code == Some(0) {
+        "with '-E 0', the script would go on without the key; leave it out, and write \
+         'dlock acquire ... || exit 0' to end quietly"
+    } else if variable.is_some_and(|name| name.is_empty()) {
+        "DLOCK_OWNER is empty, so later steps would not find this lease; set it to a name, or unset it"
+    } else if while_pid.is_none() && !has_owner && terms.ttl.is_none() && terms.min_hold.is_none() {
+        "nothing would renew this lease; add '--while $$' to hold the key until the script ends, or '--ttl DUR' to hold it \
+         for that time"
+    } else {
+        return Ok(());
+    };
+    Err(ExitError::usage(problem))
 }
 
 /// Returns why an enclosing run keeps this process from the key, unless a signal arrives first.

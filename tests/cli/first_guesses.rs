@@ -50,7 +50,7 @@ fn all_spellings_of_the_options_of_flock_are_accepted() {
         "-xw0 -E 3",
     ] {
         typed(&store, &format!("dlock run {options} --conflict-exit-code 9 k -- true")).says(9, &["'k' is held"]);
-        typed(&store, &format!("dlock acquire {options} -E9 k")).says(9, &["'k' is held"]);
+        typed(&store, &format!("dlock acquire --ttl=30s {options} -E9 k")).says(9, &["'k' is held"]);
     }
     for options in ["-xsn", "-son", "--shared --close --nb", "-s -s -n"] {
         typed(&store, &format!("dlock run {options} k -- echo in")).is(0, "in\n", "");
@@ -168,15 +168,15 @@ fn a_key_that_is_a_lock_file_causes_a_warning() {
     for key in ["-q job.lock", "missing.lock", "Cargo.lock", "data"] {
         typed(&store, &format!("dlock run {key} -- true")).is(0, "", "");
     }
-    typed(&store, "dlock acquire job.lock").says(0, &["is only a name"]);
+    typed(&store, "dlock acquire --ttl=30s job.lock").says(0, &["is only a name"]);
 }
 
 #[test]
 fn a_key_that_is_an_open_file_descriptor_causes_a_warning() {
     let store = Store::new();
-    typed(&store, "( dlock acquire 9 ) 9>file").says(0, &["not the file descriptor", "--while $$"]);
-    typed(&store, "( dlock acquire -q 8 >/dev/null ) 8>file").is(0, "", "");
-    typed(&store, "dlock acquire 4711 >/dev/null && dlock acquire 1 >file").is(0, "", "");
+    typed(&store, "( dlock acquire --ttl=30s 9 ) 9>file").says(0, &["not the file descriptor", "--while $$"]);
+    typed(&store, "( dlock acquire --ttl=30s -q 8 >/dev/null ) 8>file").is(0, "", "");
+    typed(&store, "dlock acquire --ttl=30s 4711 >/dev/null && dlock acquire --ttl=30s 1 >file").is(0, "", "");
 }
 
 #[test]

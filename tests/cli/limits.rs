@@ -200,7 +200,7 @@ fn a_long_text_is_cut_and_shows_no_secret() {
     let store = Store::new();
     for piece in ["a://", "pwd=Q", "redis://:Q@h ", "://"] {
         let text = piece.repeat(120_000 / piece.len()) + ":Q@h";
-        assert!(finish(&mut confined(&store, &["acquire", "-s", "k", "--note", &text])).status.success());
+        assert!(finish(&mut confined(&store, &["acquire", "--ttl=30s", "-s", "k", "--note", &text])).status.success());
         let done = finish(&mut confined(&store, &["run", "--slots", &text, "k", "--", "true"]));
         done.says(64, &["--slots"]);
         assert!(!done.stderr.contains('Q') && !store.status("k").to_string().contains('Q'), "{done:#?}");

@@ -145,7 +145,7 @@ fn is_quorum(store: &Store) -> bool {
 fn metrics_count_expired_and_evicted_leases(store: &Store) {
     store.run(&["acquire", "k", "--ttl", "500ms"]);
     wait_for("the end of the lease", || store.status("k")["held"] == false);
-    store.run(&["acquire", "k"]);
+    store.run(&["acquire", "--ttl=30s", "k"]);
     store.run(&["unlock", "k", "--yes"]).says(0, &["held by a script"]);
     // A cooling key counts as held although it has no holder.
     store.run(&["run", "k", "--min-hold", "1h", "--", "true"]).is(0, "", "");

@@ -75,7 +75,7 @@ fn the_progress_line_is_cleared_when_the_wait_ends(store: &Store) {
     assert_rule_eq!(terminal.ends().code(), Some(75));
     let screen = terminal.screen();
     assert!(screen.starts_with("dlock: 'k' is held by ") && screen.lines().count() == 1, "{screen}");
-    let mut terminal = on_terminal(store, beside_host(80), &["acquire", "k"]);
+    let mut terminal = on_terminal(store, beside_host(80), &["acquire", "--ttl=30s", "k"]);
     terminal.await_screen(|screen| screen.contains("waiting"));
     holder.finish().is(0, "", "");
     assert!(terminal.ends().success());

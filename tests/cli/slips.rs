@@ -73,7 +73,7 @@ fn a_variable_that_is_named_after_an_option_is_a_slip_unless_the_line_has_that_o
         .is(0, "", "");
     run(&["DLOCK_VERSION", "DLOCK_COMMAND", "DLOCK_GRACE", "DLOCK_SLOT"], "run d -- true").is(0, "", "");
     run(&["DLOCK_QUIET"], "run --cron d -- true").is(0, "", "");
-    let warns = || run(&["DLOCK_TTL"], "acquire e --shared").stderr.contains("DLOCK_TTL is not read");
+    let warns = || run(&["DLOCK_TTL"], "acquire e --shared --min-hold 1s").stderr.contains("DLOCK_TTL is not read");
     assert_eq!([warns(), warns()], [true, false]);
     // The alarm has no key that could remember the warning.
     run(&["DLOCK_GRACE"], "overdue").is(0, "", "");

@@ -10,7 +10,8 @@ use crate::support::{DLOCK, Done, Running, Store, command, finish, unread_pipe, 
 
 /// Runs `dlock acquire` and returns the lease id.
 fn acquired(store: &Store, key: &str, options: &[&str]) -> String {
-    let done = store.run(&[&["acquire", key][..], options].concat());
+    let ttl: &[&str] = if options.contains(&"--ttl") { &[] } else { &["--ttl=30s"] };
+    let done = store.run(&[&["acquire", key][..], ttl, options].concat());
     assert!(done.status.success() && done.stderr.is_empty(), "{done:?}");
     let id = done.stdout.strip_suffix('\n').expect("a line").to_owned();
     assert!(id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()), "{id:?}");
@@ -22,11 +23,26 @@ fn with_lease(store: &Store, args: &[&str], key: &str, lease: &str) -> Done {
     finish(store.dlock(args).env("DLOCK_KEY", key).env("DLOCK_LEASE", lease).stdin(Stdio::null()))
 }
 
+#[test]
+fn a_call_that_could_seem_to_hold_a_key_is_refused() {
+    let store = Store::new();
+    let acquire = |options: &[&str]| store.dlock(&[&["acquire", "k"], options].concat());
+    finish(&mut acquire(&["-n"])).says(64, &["'--while $$'", "'--ttl DUR'"]);
+    let config = store.path("config");
+    std::fs::write(&config, "ttl = \"1h\"\n").expect("a file");
+    finish(acquire(&[]).env("DLOCK_CONFIG", config)).says(64, &["'--while $$'"]);
+    finish(&mut acquire(&["--ttl", "1h", "-E", "0"])).says(64, &["'-E 0'", "|| exit 0"]);
+    finish(acquire(&["--ttl", "1h"]).env("DLOCK_OWNER", "")).says(64, &["DLOCK_OWNER is empty"]);
+    assert!(store.is_untouched());
+    assert!(finish(acquire(&["-s", "--owner", "pr"]).env("DLOCK_OWNER", "")).status.success());
+    assert!(finish(&mut acquire(&["-s", "--min-hold", "1m"])).status.success());
+}
+
 #[test(quick(file, redis), ci(every_store, pooler))]
 fn a_script_holds_a_key_from_acquire_to_release(store: &Store) {
     let id = acquired(store, "k", &[]);
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
-    store.run(&["acquire", "-n", "-E", "5", "k"]).says(5, &["'k' is held by"]);
+    store.run(&["acquire", "--ttl=30s", "-n", "-E", "5", "k"]).says(5, &["'k' is held by"]);
     store.run(&["renew", "k", &id]).is(0, "", "");
     with_lease(store, &["renew"], "k", &id).is(0, "", "");
     store.run(&["release", "k", &"0".repeat(32)]).says(76, &["'k' is not held by lease 00000000 any more"]);
@@ -67,7 +83,7 @@ fn acquire_releases_the_lease_if_its_id_cannot_be_written(store: &Store) {
     done.says(71, &["the lease was released", "broken pipe"]);
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
     let full = std::fs::File::options().write(true).open("/dev/full").expect("it is there");
-    finish(store.dlock(&["acquire", "k"]).stdout(full)).says(71, &["the lease was released", "no space"]);
+    finish(store.dlock(&["acquire", "--ttl=30s", "k"]).stdout(full)).says(71, &["the lease was released", "no space"]);
     store.run(&["run", "-n", "k", "--", "true"]).is(0, "", "");
 }
 
@@ -77,7 +93,7 @@ fn acquire_takes_no_key_if_stdout_is_unwritable(store: &Store) {
         let mut shell = command("bash");
         // With a file size limit of 0, every write to a file fails.
         let limit = if stdout.contains("FILE") { "ulimit -f 0;" } else { "" };
-        shell.args(["-c", &format!("{limit} exec '{DLOCK}' acquire k {stdout}")]);
+        shell.args(["-c", &format!("{limit} exec '{DLOCK}' acquire --ttl=30s k {stdout}")]);
         // The limit also fails the writes of the file store. The exit code is the same, but the message differs.
         let done = finish(shell.env("DLOCK_STORE", store.url()).env("FILE", store.path("id")));
         assert_eq!(done.status.code(), Some(71), "{stdout}: {done:?}");
@@ -89,7 +105,7 @@ fn acquire_takes_no_key_if_stdout_is_unwritable(store: &Store) {
 fn a_signal_during_acquire_leaves_no_lease_and_no_waiter(store: &Store) {
     let holder = store.hold("k");
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
-        let waiter = Running::start(&mut store.dlock(&["acquire", "k"]));
+        let waiter = Running::start(&mut store.dlock(&["acquire", "--ttl=30s", "k"]));
         store.await_waiting("k", 1);
         waiter.signal(signal);
         let done = waiter.finish();
@@ -158,7 +174,7 @@ fn min_hold_applies_after_a_release(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_does_not_wait_for_its_enclosing_run(store: &Store) {
-    let done = store.run(&["run", "k", "--", crate::support::DLOCK.path(), "acquire", "k"]);
+    let done = store.run(&["run", "k", "--", crate::support::DLOCK.path(), "acquire", "--ttl=30s", "k"]);
     done.says(75, &["'k' is already held by the enclosing dlock run"]);
 }
 
@@ -179,7 +195,7 @@ fn acquire_json_has_key_lease_fence_and_end(store: &Store) {
 
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn acquire_records_the_calling_script_as_the_holder(store: &Store) {
-    let script = format!("'{}' acquire k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK.path());
+    let script = format!("'{}' acquire --ttl=30s k >/dev/null; echo $$; cat >/dev/null", crate::support::DLOCK.path());
     let mut shell = crate::support::command("sh");
     shell.args(["-c", &script]).env("DLOCK_STORE", store.url());
     let mut script = Running::start(&mut shell);

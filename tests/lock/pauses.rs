@@ -35,7 +35,7 @@ fn a_pause_includes_keys_that_are_used_for_the_first_time(store: &Store) {
     assert!(store.run(&["status", "new/never"]).stdout.contains("paused"));
     for key in ["new/a", "exact"] {
         store.run(&["run", "-n", key, "--", "true"]).says(75, &["is paused for 59m "]);
-        store.run(&["acquire", "-n", key]).says(75, &["is paused for 59m "]);
+        store.run(&["acquire", "--ttl=30s", "-n", key]).says(75, &["is paused for 59m "]);
     }
     // A run that was kept out does not look like one that held the key.
     let history = store.run(&["history", "new/a"]).stdout;

@@ -33,7 +33,7 @@ impl Submitted {
 
     #[track_caller]
     fn is_refused(&self, store: &Store) {
-        for args in [&["run", "k", "--", "echo", "in"][..], &["acquire", "k"]] {
+        for args in [&["run", "k", "--", "echo", "in"][..], &["acquire", "--ttl=30s", "k"]] {
             finish(&mut self.dlock(store, args)).says(76, &["'k' is no longer held", "unset DLOCK_HELD"]);
         }
     }
@@ -46,7 +46,7 @@ fn a_job_gets_the_key_if_the_command_that_submitted_it_has_ended_by_itself(store
         for keys in [&["k"][..], &["j"], &["k", "--also", "j"], &["k", "--or", "j"]] {
             finish(&mut job.dlock(store, &[&["run", "-n"], keys, &["--", "echo", "in"]].concat())).is(0, "in\n", "");
         }
-        let lease = finish(&mut job.dlock(store, &["acquire", "-n", "k"]));
+        let lease = finish(&mut job.dlock(store, &["acquire", "--ttl=30s", "-n", "k"]));
         store.run(&["release", "k", lease.stdout.trim()]).is(0, "", "");
     }
 }
@@ -56,7 +56,7 @@ fn a_submitted_job_waits_for_another_holder(store: &Store) {
     let job = Submitted::after_exit(store, &[], 0);
     let holder = store.hold("k");
     finish(&mut job.dlock(store, &["run", "-n", "k", "--", "echo", "in"])).says(75, &["'k' is held by"]);
-    finish(&mut job.dlock(store, &["acquire", "-n", "k"])).says(75, &["'k' is held by"]);
+    finish(&mut job.dlock(store, &["acquire", "--ttl=30s", "-n", "k"])).says(75, &["'k' is held by"]);
     let waiter = Running::start(&mut job.dlock(store, &["run", "k", "--", "echo", "in"]));
     store.await_waiting("k", 1);
     holder.finish().is(0, "", "");
@@ -76,7 +76,8 @@ fn a_submitted_job_may_have_a_schedule_or_be_a_dry_run() {
 fn a_submitted_job_gets_the_key_if_the_run_ends_during_its_wait_for_another_key(store: &Store) {
     let (run, job) = Submitted::by(store, &[], "cat");
     finish(&mut job.dlock(store, &["run", "-n", "k", "--", "echo", "nested"])).is(0, "nested\n", "");
-    finish(&mut job.dlock(store, &["acquire", "k"])).says(75, &["already held by the enclosing dlock run"]);
+    finish(&mut job.dlock(store, &["acquire", "--ttl=30s", "k"]))
+        .says(75, &["already held by the enclosing dlock run"]);
     let holder = store.hold("a");
     let waiter = Running::start(&mut job.dlock(store, &["run", "k", "--also", "a", "--", "echo", "in"]));
     store.await_waiting("a", 1);

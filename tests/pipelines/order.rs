@@ -25,7 +25,7 @@ fn urgent_runs_go_first_in_their_own_order(store: &Store) {
 fn a_quorum_refuses_to_let_a_run_go_first() {
     crate::support::redis::on_a_share(Store::on_quorum, |store| {
         store.run(&["run", "k", "--first", "--", "true"]).says(78, &["does not support '--first'"]);
-        store.run(&["acquire", "k", "--first"]).says(78, &["does not support '--first'"]);
+        store.run(&["acquire", "--ttl=30s", "k", "--first"]).says(78, &["does not support '--first'"]);
     });
 }
 

@@ -42,7 +42,7 @@ fn a_number_counts_until_the_key_is_forgotten(store: &Store) {
     holder.finish().is(0, "", "");
     build(store, high).is(0, "", "");
     store.run(&["run", "k", "-n", "--", "true"]).is(0, "", "");
-    store.run(&["acquire", "k", "--sequence", low]).says(75, &["which has held it"]);
+    store.run(&["acquire", "k", "--ttl=30s", "--sequence", low]).says(75, &["which has held it"]);
     assert_eq!(store.status("k")["sequence"], u64::MAX);
     store.run(&["forget", "k", "--yes"]).is(0, "", "");
     build(store, "0").is(0, "", "");

@@ -45,7 +45,8 @@ fn events(history: &Value) -> Vec<&str> {
 }
 
 fn acquired(store: &Store, options: &[&str]) -> String {
-    let done = store.run(&[&["acquire", "k"], options].concat());
+    let ttl: &[&str] = if options.contains(&"--ttl") { &[] } else { &["--ttl=30s"] };
+    let done = store.run(&[&["acquire", "k"], ttl, options].concat());
     done.stdout.trim().to_owned()
 }
 

@@ -300,7 +300,7 @@ fn a_signal_ends_each_kind_of_wait_on_a_silent_store(store: &Store) {
         start(&["run", "k", "--", "true"]),
         start(&["run", "k", "--or", "k", "--", "true"]),
         start(&["run", "k", "--owner", "o", "--", "true"]),
-        start(&["acquire", "k"]),
+        start(&["acquire", "--ttl=30s", "k"]),
         start(&["wait", "k"]),
     ];
     for waiter in &mut waiters {

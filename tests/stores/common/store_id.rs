@@ -10,7 +10,7 @@ const LEASE: &str = "0123456789abcdef0123456789abcdef";
 const VERBS: [&[&str]; 16] = [
     &["run", "k", "--", "echo", "in"],
     &["run", "k", "--or", "j", "--", "echo", "in"],
-    &["acquire", "k"],
+    &["acquire", "--ttl=30s", "k"],
     &["renew", "k", LEASE],
     &["release", "k", LEASE],
     &["check", "k", LEASE],

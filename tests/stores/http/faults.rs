@@ -179,7 +179,7 @@ fn a_free_key_is_not_reported_as_busy_after_throttling(store: &Store) {
 
 #[test(all(kubernetes, s3), calm)]
 fn a_waiter_that_is_throttled_when_it_leaves_ends_in_time(store: &Store) {
-    assert!(store.run(&["acquire", "k"]).status.success());
+    assert!(store.run(&["acquire", "--ttl=30s", "k"]).status.success());
     let proxy = faulty(store, Fate::Refuse(429), |write| write > 1);
     let started = Instant::now();
     store.run(&["run", "-S", &proxy.url, "-w", "2s", "k", "--", "true"]).says(75, &["gave up after 2s"]);

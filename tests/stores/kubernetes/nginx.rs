@@ -52,7 +52,9 @@ fn a_client_behind_a_proxy_with_a_wrong_clock_gets_no_key_and_stops_no_holder() 
         store
             .run(&["renew", "-S", &behind, "lease", lease.trim(), "--ttl", "30s"])
             .says(78, &["behind the API server"]);
-        for args in [&["pause", "untouched", "--for", "1m"][..], &["acquire", "untouched"], &["wait", "lease"]] {
+        for args in
+            [&["pause", "untouched", "--for", "1m"][..], &["acquire", "--ttl=30s", "untouched"], &["wait", "lease"]]
+        {
             store.run(&[args, &["-S", &ahead]].concat()).says(78, &["ahead of the API server"]);
         }
         assert!(!store.kubernetes().keys().iter().any(|key| key == "untouched" || key == "dlock:pauses"));

@@ -31,7 +31,7 @@ fn only_setup_makes_a_store_and_a_local_one_only_on_demand() {
         for args in [
             &RUN[..],
             &["run", "--dry-run", "k", "--", "true"],
-            &["acquire", "k"],
+            &["acquire", "--ttl=30s", "k"],
             &["status"],
             &["overdue"],
             &["wait", "k"],

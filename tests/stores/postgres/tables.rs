@@ -146,7 +146,7 @@ fn the_search_path_of_another_client_of_a_pooler_gives_no_second_holder() {
     admin.postgres().ask("CREATE SCHEMA tenant");
     let pooler = Pooler::before(admin.postgres(), &["pool_mode = transaction", "default_pool_size = 1"]);
     let store = Store::new().at_url(&pooler.url());
-    assert!(store.run(&["acquire", "k"]).status.success());
+    assert!(store.run(&["acquire", "--ttl=30s", "k"]).status.success());
     pooler.ask("SET search_path = tenant");
     store.run(&RUN).says(78, &["is in schema 'public'"]);
 }
@@ -265,7 +265,7 @@ fn row_level_security_fails_a_verb_unless_it_hides_nothing() {
             user.run(args).says(77, &["row-level security"]);
         }
     }
-    let visible = user.run(&["acquire", "other"]).stdout;
+    let visible = user.run(&["acquire", "--ttl=30s", "other"]).stdout;
     user.run(&["release", "other", visible.trim()]).is(0, "", "");
     admin.postgres().ask("CREATE POLICY reading ON dlock FOR SELECT USING (true)");
     assert!(user.run(&["status"]).status.success());

@@ -354,7 +354,7 @@ fn status_shows_all_held_keys_and_reads_no_others() {
 fn checking_a_lease_takes_one_request() {
     on_both(|store| {
         let server = store.server();
-        let id = store.run(&["acquire", "k"]).stdout;
+        let id = store.run(&["acquire", "--ttl=30s", "k"]).stdout;
         server.ask(&["CONFIG", "RESETSTAT"]);
         assert!(store.run(&["check", "k", id.trim()]).status.success());
         assert_eq!(["evalsha", "eval"].map(|command| server.calls(command)), [1, 0]);

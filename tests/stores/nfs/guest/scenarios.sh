@@ -30,7 +30,7 @@ see_each_change() { # CLIENT CLIENT
     local lease key
     for key in "new$1."{1,2,3}; do
         expect 1 '*' on "$2" status "$key"
-        lease=$(on "$1" acquire "$key")
+        lease=$(on "$1" acquire --ttl 30s "$key")
         expect 0 '*' on "$2" status "$key"
         expect 0 '' on "$1" release "$key" "$lease"
         expect 0 '' on "$2" run -n "$key" -- true
@@ -172,7 +172,7 @@ follow_the_administrator() {
     mv /mnt/server/locks /mnt/server/old
     cp -a /mnt/server/old /mnt/server/locks
     find /mnt/server/locks -empty -delete
-    lease=$(on server acquire z)
+    lease=$(on server acquire --ttl 30s z)
     expect 75 "*'z' is held*" on 1 run -n z -- true
 
     expect 0 '' on 1 run -q z -- true &
