@@ -13,6 +13,7 @@ use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
 use super::lease::outlived_run::Fate;
+use super::lease::own_script::OwnScript;
 use super::lease::{acquire, enclosing_run, obstacle, replace};
 use super::view::json::{SCHEMA, millis, rfc3339};
 use super::{slips, store_id};
@@ -77,11 +78,11 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         None => claim(Joining::Renew { has_ttl: ttl.is_some() }).waiting_for(kept::is_for_stranger),
     };
     let mut held = LeaseSet::new(Arc::clone(&store));
-    let start_wait = |_: &[TakenKey], level| {
-        if let Some(keeper) = &keeper {
-            keeper.warn_of_own_lease(&*store, &options.key);
-        }
-        enclosing_run::start_wait(settings, &*store, &options.key, level)
+    let start_wait = |taken: &[TakenKey], level| {
+        let taken = TakenKey::find(taken, &options.key);
+        let has_warned = keeper.as_ref().is_some_and(|keeper| keeper.warn_of_own_lease(&options.key, &taken.holders));
+        let own_script = OwnScript::of_acquire(&taken, &options).filter(|_| !has_warned);
+        enclosing_run::start_wait(settings, &*store, &options.key, level, own_script)
     };
     let (lease, is_new) = match wait::wait(claim, limit, &mut held, &mut events, &start_wait)?.conclude(&mut limit)? {
         Answer::Granted(lease) | Answer::Entered(lease, _) => (lease, true),
@@ -92,9 +93,9 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         }
         Answer::Busy(taken) => {
             let taken = TakenKey::find(&taken, &options.key);
-            return Ok(limit
-                .in_spare_time(|| acquire::skip_busy(&options, settings, &*store, &taken))
-                .announce(&*store));
+            let own_script = OwnScript::of_acquire(&taken, &options);
+            let skip = limit.in_spare_time(|| acquire::skip_busy(&options, settings, &*store, &taken, own_script));
+            return Ok(skip.announce(&*store));
         }
         Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
         Answer::Signal(signal) => return Ok(end_by(signal, keeper, &options)),

@@ -16,8 +16,8 @@ const LEVEL: &str = "level";
 /// The leases that the enclosing runs hold, outermost first.
 ///
 /// `DLOCK_HELD` lists them separated by blanks. Each entry is `STORE,KEY,LEASE`, with the store and the key
-/// percent-encoded. A run inside the lease of an owner also adds `level,LEASE,LEVEL`, because that lease outlasts it. Older
-/// versions take this for a key of another store, and pass it on.
+/// percent-encoded. Each run also adds `level,LEASE,LEVEL`, so that a nested run can tell the runs around it from those beside
+/// it. Older versions take this for a key of another store, and pass it on.
 ///
 /// `DLOCK_HELD_BY` lists the dlock processes that hold them, each as `LEASE,PROCESS`. A daemon that was started in a run
 /// keeps both variables. It can tell from the processes that the run is over, and gets the key like any other process.
@@ -25,6 +25,10 @@ const LEVEL: &str = "level";
 pub struct EnclosingLeases {
     held: Vec<(String, String, LeaseId)>,
     holders: Vec<(LeaseId, String)>,
+    /// The id in `DLOCK_LEASE`, unless a run has put it there.
+    named: Option<LeaseId>,
+    /// The leases of scripts that this run enters.
+    of_scripts: Vec<LeaseId>,
 }
 
 impl EnclosingLeases {
@@ -46,6 +50,9 @@ impl EnclosingLeases {
             held.to_str().and_then(|held| Self::parse(held, &holders.to_string_lossy())).ok_or_else(|| {
                 config("DLOCK_HELD has a value that dlock did not write; unset it to ignore enclosing runs")
             })?;
+        // Only `renew`, `release` and `check` need a valid id there.
+        let named = read("DLOCK_LEASE").to_str().and_then(|id| LeaseId::parse(id).ok());
+        leases.named = named.filter(|named| leases.held.iter().all(|(.., lease)| lease != named));
         // A run counts as not over if its process cannot be checked.
         leases.forget_if(|process| has_ended(process) == Some(true));
         Ok(leases)
@@ -63,7 +70,7 @@ impl EnclosingLeases {
             Some((LeaseId::parse(lease).ok()?, process.to_owned()))
         };
         let held = held.split_ascii_whitespace().map(entry).collect::<Option<_>>()?;
-        Some(Self { held, holders: holders.split_ascii_whitespace().filter_map(holder).collect() })
+        Some(Self { held, holders: holders.split_ascii_whitespace().filter_map(holder).collect(), ..Self::default() })
     }
 
     /// Forgets the leases whose holders have all ended.
@@ -82,9 +89,31 @@ impl EnclosingLeases {
         self.holders.retain(|(held, _)| *held != lease);
     }
 
+    /// Returns the id that a script has put into `DLOCK_LEASE`.
+    pub(crate) const fn named(&self) -> Option<LeaseId> {
+        self.named
+    }
+
+    /// Lets this run enter the lease that its script holds on `key`, like that of an enclosing run.
+    pub(crate) fn add_script(&mut self, store: &str, key: &Key, lease: LeaseId) {
+        self.held.push((store.into(), key.as_str().into(), lease));
+        self.add_level(lease, lease);
+        self.of_scripts.push(lease);
+    }
+
+    /// Returns whether this run is directly inside a script that holds `lease`.
+    pub(crate) fn is_of_script(&self, lease: LeaseId) -> bool {
+        self.of_scripts.contains(&lease)
+    }
+
     /// Returns whether this process can see that a holder of the lease still runs.
     pub(crate) fn has_live_holder(&self, lease: LeaseId) -> bool {
         self.holders.iter().any(|(held, process)| *held == lease && has_ended(process) == Some(false))
+    }
+
+    /// Returns whether a holder of the lease was a live process of this machine when this run began.
+    pub(crate) fn has_local_holder(&self, lease: LeaseId) -> bool {
+        self.holders.iter().any(|(held, process)| *held == lease && has_ended(process).is_some())
     }
 
     /// Returns the innermost lease that holds `key` in `store`.
@@ -94,13 +123,13 @@ impl EnclosingLeases {
         self.held.iter().rev().find(matches).map(|(_, _, lease)| *lease)
     }
 
-    /// Returns the levels of the enclosing runs in a lease, if it is that of an owner.
+    /// Returns the levels of the enclosing runs in a lease.
     pub(crate) fn levels(&self, lease: LeaseId) -> Vec<LevelId> {
         let levels = self.held.iter().filter(|(store, of, _)| store == LEVEL && *of == lease.secret());
         levels.map(|(.., level)| *level).collect()
     }
 
-    /// Adds the level of this run in the lease of an owner.
+    /// Adds the level of this run in a lease.
     pub(crate) fn add_level(&mut self, lease: LeaseId, level: LevelId) {
         self.held.push((LEVEL.into(), lease.secret(), level));
     }

@@ -70,11 +70,6 @@ impl Lease {
         Ok(())
     }
 
-    /// Returns whether this process has entered the lease of its owner.
-    pub(crate) const fn is_step(&self) -> bool {
-        self.owner_renewal.is_some()
-    }
-
     /// Gives the owner its whole ttl for the next step, if this level is inside its lease.
     ///
     /// The request has the time limits of a lease with `own_ttl`.

@@ -3,7 +3,7 @@
 use nix::unistd::gethostname;
 
 use crate::model::{Holder, KeeperProcesses};
-use crate::process;
+use crate::process::{self, ProcessIdentity};
 
 /// Returns the names under which this process, as a keeper, and the one that it guards are noted with their lease.
 pub(super) fn processes(guarded: i32) -> Option<KeeperProcesses> {
@@ -19,7 +19,7 @@ pub(crate) fn is_for(holder: &Holder, pid: i32) -> bool {
         return false;
     }
     match holder.info.details().keeper_processes {
-        Some(processes) => process::unique_name(pid) == Some(processes.guarded),
+        Some(processes) => ProcessIdentity::of(pid).is_some_and(|process| process.is_named_by(&processes.guarded)),
         None => gethostname().is_ok_and(|host| host.to_string_lossy() == holder.info.host),
     }
 }

@@ -37,7 +37,6 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{Lease, LeaseSet};
 use crate::model::{self, AcquireRequest, CommandExit, Details, EventKind, Holder, Key};
 use crate::process::{self, KEEPER_NAME, Stat};
-use crate::store::Store;
 
 /// How often the keeper looks whether the process has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -96,14 +95,16 @@ impl Keeper {
         });
     }
 
-    /// Tells the user if the key is held for the process already. The wait goes on, because a subshell may release the key.
-    pub(crate) fn warn_of_own_lease(&self, store: &dyn Store, key: &Key) {
+    /// Tells the user if the key is held for the process already, and returns whether it is.
+    ///
+    /// The wait goes on, because a subshell may release the key.
+    pub(crate) fn warn_of_own_lease(&self, key: &Key, holders: &[Holder]) -> bool {
         let pid = self.process.pid();
-        // After an error, only this hint is missing.
-        let holders = store.inspect_head(key).ok().flatten().map_or_default(|record| record.holders);
-        if holders.iter().any(|holder| kept::is_for(holder, pid.as_raw())) {
+        let is_held = holders.iter().any(|holder| kept::is_for(holder, pid.as_raw()));
+        if is_held {
             log_error!(Waiting, "'{key}' is held for process {pid} already; waiting until that process releases it");
         }
+        is_held
     }
 
     /// Listens for the notice that the script releases this lease. Without the socket, the keeper learns that from the store.

@@ -12,8 +12,10 @@ use super::{
 pub enum Decision {
     /// The caller holds the key. In the mode of slots, it has this slot, unless an older version has granted its lease.
     Granted(Grant, Option<u32>),
-    /// The caller is in the queue.
-    Queued,
+    /// The caller is in the queue, behind these leases of keepers. One may be that of its own script.
+    ///
+    /// `None` if the answer of the store does not name them.
+    Queued(Option<Vec<Holder>>),
     /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
     Busy(Vec<Holder>, usize),
     /// The request does not fit the key or the lease to re-enter.
@@ -27,7 +29,7 @@ impl Decision {
     pub(crate) fn new(result: AcquireResult, slot: Option<u32>, obstacle: Option<Obstacle>) -> Self {
         match (result, obstacle) {
             (AcquireResult::Granted(grant), _) => Self::Granted(grant, slot),
-            (AcquireResult::Queued(_), _) => Self::Queued,
+            (AcquireResult::Queued(_), _) => Self::Queued(None),
             (AcquireResult::Busy(holders, waiting), _) => Self::Busy(holders, waiting),
             (AcquireResult::Refused(Refusal::Lost), Some(obstacle)) => Self::Obstructed(obstacle),
             (AcquireResult::Refused(refusal), _) => Self::Refused(refusal),
@@ -57,6 +59,11 @@ impl Record {
         copy.explain(&request, result)
     }
 
+    /// Returns the leases that keepers hold for scripts.
+    pub(crate) fn kept_leases(&self) -> Vec<Holder> {
+        self.holders.iter().filter(|holder| holder.has_keeper()).cloned().collect()
+    }
+
     /// Completes the result that this record has just given to a request.
     pub(crate) fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
         let slot = self.hold(request.lease).and_then(|holder| match holder.mode {
@@ -66,6 +73,7 @@ impl Record {
         });
         let obstacle = match result {
             AcquireResult::Refused(Refusal::Lost) => self.obstacle(&Request::of(request)),
+            AcquireResult::Queued(_) => return Decision::Queued(Some(self.kept_leases())),
             _ => None,
         };
         Decision::new(result, slot, obstacle)

@@ -85,6 +85,11 @@ impl OwnerInfo {
         self.unknown.contains_key("scheduled")
     }
 
+    /// Returns [`Details::has_keeper`] without the cost of the other details.
+    pub(super) fn has_keeper(&self) -> bool {
+        self.unknown.contains_key("keeper")
+    }
+
     /// Reads the details from their stored form.
     pub(crate) fn details(&self) -> Details {
         let fields = &self.unknown;
@@ -96,7 +101,7 @@ impl OwnerInfo {
             job_of: read(fields, "job_of"),
             build_of: read(fields, "build_of"),
             next_key: read(fields, "next_key"),
-            has_keeper: fields.contains_key("keeper"),
+            has_keeper: self.has_keeper(),
             keeper_processes: read(fields, "keeper_processes"),
             is_unfinished_pause: fields.contains_key("unfinished"),
             is_exemption: fields.contains_key("exemption"),

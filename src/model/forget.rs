@@ -1,4 +1,4 @@
-//! Removes the past of a free key: its successes, its schedule, its attempts, its build number and its history.
+//! Removes the past of a free key: its successes, its schedule, its attempts, its build number, its owners and its history.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,7 @@ impl Record {
             self.dismissed = None;
             self.restart_tally(state);
             self.marks.clear();
+            self.owners.clear();
             (self.sequence, self.forgotten) = (None, Some(state));
             self.count_change();
         }
@@ -54,6 +55,7 @@ impl Record {
             || self.secondary_success.is_some()
             || !self.events.is_empty()
             || !self.refused.is_empty()
+            || !self.owners.is_empty()
             || !self.interventions.iter().all(Event::is_of_pause)
     }
 
@@ -70,6 +72,7 @@ impl Record {
         self.attempt.take_if(|event| !is_newer(event));
         self.starts.take_if(|starts| starts.fence <= forgotten.fence);
         self.refused.retain(|run| run.at > forgotten.at);
+        self.owners.retain(|owner| owner.fence > forgotten.fence);
         self.secondary_success.take_if(|at| *at <= forgotten.at);
         self.schedule.take_if(|schedule| schedule.at <= forgotten.at);
         self.sequence.take_if(|_| self.fence <= forgotten.fence);

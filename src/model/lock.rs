@@ -157,6 +157,9 @@ impl Record {
             unknown: serde_json::Map::new(),
         };
         self.apply_terms(request.lease, terms);
+        if let Some(owner) = terms.owner.as_deref().filter(|_| !terms.is_step()) {
+            self.note_owner(owner, fence);
+        }
         self.counters.grants += 1;
         self.push_event(holder.event(EventKind::Granted, now, now.since(holder.asked_at), None));
         let grant = holder.grant(request.level, self.pauses_seen);
@@ -184,10 +187,15 @@ impl Record {
         else {
             return AcquireResult::Refused(Refusal::Lost);
         };
-        if let Some(refusal) = self.reentry_refusal(now, &self.holders[index], request) {
-            return AcquireResult::Refused(refusal);
+        if let Some(answer) = self.deny_reentry(now, &self.holders[index], request) {
+            return answer;
+        }
+        if let Some(owner) = &terms.owner {
+            // An older version may have acquired the lease.
+            self.note_owner(owner, self.holders[index].fence);
         }
         let mut level = Level::new(request.level, self.next_ticket(), request.ttl.map(|ttl| now.after(ttl)));
+        level.run = request.inner_run();
         if terms.is_step() {
             let fence = self.next_fence(now, request.proposal);
             let process = request.info.process.clone();
@@ -202,24 +210,26 @@ impl Record {
         holder.levels.push(level);
         let at_least = (!request.min_hold.is_zero()).then(|| now.after(request.min_hold));
         holder.hold_until = holder.hold_until.max(at_least);
-        if terms.owner.is_some() && !holder.attended {
+        if (terms.owner.is_some() || terms.nested) && !holder.attended {
             (holder.attended, holder.entered) = (true, true);
         }
         AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
     }
 
-    /// Returns why a request does not fit the lease that it wants to enter.
-    fn reentry_refusal(&self, now: Timestamp, holder: &Holder, request: &AcquireRequest) -> Option<Refusal> {
-        if self.has_unexpected_fence(request) {
-            return Some(Refusal::Fence(self.fence));
-        }
-        if !holder.mode.contains(request.mode) {
-            return Some(Refusal::Narrower(holder.mode));
-        }
-        if holder.levels.len() > request.max_reentry as usize {
-            return Some(Refusal::TooDeep(request.max_reentry));
-        }
-        self.proposal_refusal(now, request.proposal?)
+    /// Returns the answer to a request that cannot enter this lease now.
+    fn deny_reentry(&self, now: Timestamp, holder: &Holder, request: &Request) -> Option<AcquireResult> {
+        let refusal = if self.has_unexpected_fence(request) {
+            Refusal::Fence(self.fence)
+        } else if !holder.mode.contains(request.mode) {
+            Refusal::Narrower(holder.mode)
+        } else if holder.depth_of(&request.terms) > request.max_reentry as usize {
+            Refusal::TooDeep(request.max_reentry)
+        } else if holder.rivals(request).next().is_some() {
+            return Some(AcquireResult::Busy(vec![holder.clone()], 0));
+        } else {
+            self.proposal_refusal(now, request.proposal?)?
+        };
+        Some(AcquireResult::Refused(refusal))
     }
 
     pub(super) fn next_ticket(&mut self) -> Ticket {
@@ -257,7 +267,7 @@ impl Record {
         self.prune(clock, None);
         self.removed.retain(|removal| removal.lease != level);
         if ending.is_none() {
-            self.take_back_sequence(level);
+            self.take_back(level);
         }
         let pauses_seen = ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.pauses_seen));
         let result = self.remove_level(clock.now(), level, ending, true);
@@ -315,7 +325,7 @@ impl Record {
         self.prune(clock, None);
         let holder = self.hold(lease).filter(|holder| holder.levels.len() == 1);
         let fence = holder.map(|holder| holder.fence);
-        self.take_back_sequence(lease);
+        self.take_back(lease);
         let result = self.remove_level(clock.now(), lease, None, false);
         if let (Some(fence), Released::Freed) = (fence, result) {
             let short = lease.short();

@@ -15,6 +15,7 @@ mod host_time;
 mod id;
 mod job_note;
 mod key;
+mod known_owners;
 mod lazy;
 mod lock;
 mod long_queue;
@@ -38,6 +39,7 @@ mod success;
 mod tally;
 mod terms;
 mod timestamp;
+mod turns;
 mod unknown;
 mod unlock;
 

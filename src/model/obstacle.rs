@@ -20,6 +20,8 @@ pub enum Obstacle {
     Removed(Box<OwnerInfo>),
     /// The owner of the request has this lease already.
     Owned(Box<Holder>),
+    /// The request is that of a run, and the lease of its owner has ended.
+    Ended,
     /// The build with this higher number waits for the key, or has got it.
     Superseded(u64, BuildState),
 }
@@ -57,6 +59,9 @@ impl Record {
             && let Some(holder) = self.holders.iter().find(|holder| holder.belongs_to(owner))
         {
             return Some(Obstacle::Owned(Box::new(holder.clone())));
+        }
+        if self.has_ended_for(terms) {
+            return Some(Obstacle::Ended);
         }
         let own = terms.sequence?;
         // A holder that waits for a further key counts like a waiter: only as long as it is there.

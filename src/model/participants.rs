@@ -8,6 +8,7 @@ use super::history::{CommandExit, Event, EventKind};
 use super::owner::OwnerInfo;
 use super::record::Ticket;
 use super::terms::StoredTerms;
+use super::turns::InnerRun;
 use super::unknown::Unknown;
 use super::{Fence, Lazy, LeaseId, LevelId, Mode, Timestamp};
 
@@ -47,7 +48,7 @@ pub struct Holder {
     /// The build number of the key before a grant to a build, or before its last step. It applies again if the grant is taken back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) sequence_before: Option<u64>,
-    /// Whether the lease is attended only because a run of its owner is inside.
+    /// Whether the lease is attended only because a run is inside.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) entered: bool,
     #[serde(skip)]
@@ -69,6 +70,9 @@ pub struct Level {
     /// The run that has entered the lease of its owner with this level. Older versions note none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) step: Option<Box<Step>>,
+    /// The run that has entered the lease with this level. Version 0.7.0 notes none, nor does a quorum when it restores a level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) run: Option<Box<InnerRun>>,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -124,7 +128,7 @@ pub struct Waiter {
 
 impl Level {
     pub(super) fn new(id: LevelId, ticket: Ticket, until: Option<Timestamp>) -> Self {
-        Self { id, ticket, until, step: None, unknown: Unknown::new() }
+        Self { id, ticket, until, step: None, run: None, unknown: Unknown::new() }
     }
 }
 
@@ -140,6 +144,16 @@ impl Holder {
         self.levels.iter().any(|level| level.id == self.lease)
     }
 
+    /// Returns whether the lease has its first level and no other.
+    pub(crate) fn is_unentered(&self) -> bool {
+        self.levels.len() == 1 && self.has_first_level()
+    }
+
+    /// Returns whether a `dlock run` has acquired this lease.
+    pub(crate) fn is_of_run(&self) -> bool {
+        self.attended && !self.entered && !self.has_keeper()
+    }
+
     /// Returns whether the client that has acquired the lease has released it, while runs inside go on.
     pub(crate) const fn was_released(&self) -> bool {
         self.ending.is_some()
@@ -150,7 +164,7 @@ impl Holder {
         self.levels.iter().filter_map(|level| level.step.as_deref())
     }
 
-    /// Removes levels. When the last run leaves the lease of an owner, an unlock that has waited for it takes effect.
+    /// Removes levels. When the last run leaves the lease of a script, an unlock that has waited for it takes effect.
     ///
     /// Returns whether a step has ended. That raises the fence, like the end of a lease.
     pub(super) fn retain_levels(&mut self, stays: impl FnMut(&Level) -> bool) -> bool {

@@ -37,7 +37,7 @@ impl Record {
         self.prune(clock, None);
         let now = clock.now();
         if let Some(level) = instead_of {
-            self.take_back_sequence(level);
+            self.take_back(level);
             let leaves_no_event =
                 self.hold(level).is_some_and(|holder| holder.ending.is_none() && self.is_last_event(holder));
             let is_freed = self.remove_level(now, level, None, true) == Released::Freed;

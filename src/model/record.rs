@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event_log::{EventBatch, EventLog};
 use super::history::{Event, EventKind};
+use super::known_owners::KnownOwner;
 use super::obstacle::Removal;
 use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
@@ -85,6 +86,9 @@ pub struct Record {
     /// The highest build number that has got the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sequence: Option<u64>,
+    /// The last owners that have acquired the key, and all that hold it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) owners: Vec<KnownOwner>,
     /// The waiters that users have removed, and that may not know it yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) removed: Vec<Removal>,
@@ -185,6 +189,7 @@ impl Record {
             dismissed: None,
             marks: Vec::new(),
             sequence: None,
+            owners: Vec::new(),
             removed: Vec::new(),
             forgotten: None,
             interventions: Vec::new(),

@@ -60,7 +60,7 @@ pub struct AcquireRequest {
     pub proposal: Option<Proposal>,
     /// The minimum time that the key stays taken.
     pub min_hold: Duration,
-    /// The maximum number of levels besides the first one.
+    /// The maximum number of levels around a re-entry.
     pub max_reentry: u32,
     /// Whether a `dlock run` watches the lease.
     pub attended: bool,
@@ -102,6 +102,8 @@ pub enum AcquireResult {
     /// The caller is in the queue, behind this number of waiters.
     Queued(usize),
     /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
+    ///
+    /// A re-entry gets this answer, with its own lease alone, while it is the turn of another run.
     Busy(Vec<Holder>, usize),
     /// The request was refused, and waiting would not help.
     Refused(Refusal),

@@ -47,7 +47,10 @@ pub(crate) struct Terms {
     /// The time from which holders are not replaced; see [`Record::is_for_time_before`](super::Record::is_for_time_before).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) spares_since: Option<Timestamp>,
-    /// The levels of the runs around a nested run in the lease of an owner. It enters only while one of them is there.
+    /// Whether the request is that of a nested run, which takes turns with the runs that are not around it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) nested: bool,
+    /// The levels around a nested run. It enters the lease of an owner only while one of them is there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) inside: Vec<LevelId>,
 }
@@ -62,6 +65,7 @@ static NO_TERMS: Terms = Terms {
     ignore_pause: false,
     replace: false,
     spares_since: None,
+    nested: false,
     inside: Vec::new(),
 };
 
@@ -128,6 +132,11 @@ impl Terms {
         self.owner.is_some() && self.ttl_ms.is_none()
     }
 
+    /// Returns whether a re-entry with these terms starts a command.
+    pub(crate) const fn is_inner_run(&self) -> bool {
+        self.nested || self.is_step()
+    }
+
     /// Returns the rank of a waiter while the key is paused. A lower rank stands further ahead.
     pub(super) const fn rank_in_pause(&self) -> u8 {
         match (self.ignore_pause, self.first) {
@@ -179,7 +188,7 @@ impl Holder {
 
     /// Returns whether a keeper holds this lease for a script.
     pub(crate) fn has_keeper(&self) -> bool {
-        self.info.details().has_keeper
+        self.info.has_keeper()
     }
 
     /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.
@@ -193,7 +202,9 @@ impl Holder {
         if self.is_cooling() || self.revoked {
             return false;
         }
-        let is_inside = terms.inside.is_empty() || self.levels.iter().any(|level| terms.inside.contains(&level.id));
+        // The lease of an owner outlasts the step that has started a nested run.
+        let needs_step = self.terms().ttl_ms.is_some() && !terms.inside.is_empty();
+        let is_inside = !needs_step || self.levels.iter().any(|level| terms.inside.contains(&level.id));
         is_inside && terms.owner.as_deref().is_none_or(|owner| self.belongs_to(owner))
     }
 

@@ -9,6 +9,7 @@ mod pauses;
 mod pool;
 mod reentry;
 mod submitted;
+mod turns;
 mod unlock;
 mod wait;
 pub(crate) mod waiting;

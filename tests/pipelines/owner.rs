@@ -52,7 +52,6 @@ fn all_steps_of_an_owner_use_one_lease(store: &Store) {
     as_owner(store, "release", &[]).is(0, "", "");
     all_succeed([other]);
     as_owner(store, "release", &[]).says(76, &["'k' is not held by the owner 'pr'"]);
-    as_owner(store, "run", &["--", "true"]).is(0, "", "");
     assert_ne!(acquire(store, "1h"), lease);
 }
 

@@ -6,6 +6,8 @@ use crate::support::{DLOCK, Done, Running, Store, finish};
 
 const STAY: &str = "echo ready; cat >/dev/null";
 
+const ENDED: &str = "the lease of the owner 'pr' on 'k' has ended";
+
 fn acquire(store: &Store) {
     let done = store.run(&["acquire", "k", "--owner", "pr", "--ttl", "1h"]);
     assert!(done.status.success(), "{done:#?}");
@@ -45,7 +47,58 @@ fn a_run_that_waits_to_enter_fails_if_the_lease_ends(store: &Store) {
     inside.finish().is(0, "", "");
     let done = waiter.finish();
     assert_rule_eq!((done.status.code(), &*done.stdout), (Some(76), ""));
-    assert!(done.stderr.contains("the lease of the owner 'pr' on 'k' has ended"), "{done:#?}");
+    assert!(done.stderr.contains(ENDED), "{done:#?}");
+}
+
+#[test(quick(file, redis), ci(each_kind, quorum))]
+fn a_step_fails_from_the_end_of_its_lease_until_the_next_acquire(store: &Store) {
+    step(store, &["--", "true"]).is(0, "", "");
+    for end in ["release k --owner pr", "unlock k --yes", "unlock k --yes --force", "run k --replace -- true"] {
+        if end.contains("--replace") && store.url().starts_with("quorum") {
+            continue;
+        }
+        acquire(store);
+        step(store, &["--", "true"]).is(0, "", "");
+        assert!(store.run(&end.split(' ').collect::<Vec<_>>()).status.success());
+        step(store, &["-E", "0", "--", "echo", "never"]).says(76, &[ENDED, "'dlock acquire'"]);
+    }
+    for keys in [["a", "--also", "k"], ["j", "--or", "k"]] {
+        store.run(&[&["run", "--owner", "pr"], &keys[..], &["--", "echo", "never"]].concat()).says(76, &[ENDED]);
+    }
+    assert!(step(store, &["--dry-run", "--", "true"]).stdout.contains(ENDED));
+    // A pool still has the key that the owner has acquired since.
+    assert!(store.run(&["acquire", "j", "--owner", "pr"]).status.success());
+    step(store, &["--or", "j", "--", "printenv", "DLOCK_KEY"]).is(0, "j\n", "");
+    assert!(store.run(&["forget", "k", "--yes"]).status.success());
+    step(store, &["--", "true"]).is(0, "", "");
+}
+
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
+fn a_step_fails_after_its_lease_has_expired(store: &Store) {
+    assert!(store.run(&["acquire", "k", "--owner", "pr", "--ttl", "500ms"]).status.success());
+    store.run(&["run", "k", "--owner", "another", "--", "true"]).is(0, "", "");
+    step(store, &["--", "echo", "never"]).says(76, &[ENDED]);
+}
+
+#[test(quick(file, redis))]
+fn a_record_keeps_the_last_sixteen_owners_and_all_that_hold_the_key(store: &Store) {
+    let call =
+        |verb: &[&str], owner: &str| store.run(&[&[verb[0], "k", "--owner", owner], &verb[1..]].concat()).status.code();
+    let acquire = ["acquire", "-s", "--ttl", "1h"];
+    assert_eq!(call(&acquire, "slow"), Some(0));
+    for owner in (0..18).map(|number| number.to_string()) {
+        assert_eq!([call(&acquire, &owner), call(&["release"], &owner)], [Some(0); 2]);
+    }
+    assert_eq!([call(&["release"], "slow"), call(&acquire, "last")], [Some(0); 2]);
+    let codes = ["slow", "17", "3", "2"].map(|owner| call(&["run", "-s", "--", "true"], owner));
+    assert_eq!(codes, [76, 76, 76, 0].map(Some));
+}
+
+#[test(quick(file, redis))]
+fn an_acquire_that_a_pause_has_kept_out_does_not_count(store: &Store) {
+    assert!(store.run(&["pause", "*", "--for", "1h"]).status.success());
+    store.run(&["acquire", "k", "-n", "--owner", "pr"]).says(75, &["is paused"]);
+    step(store, &["--ignore-pause", "--", "true"]).is(0, "", "");
 }
 
 #[test(quick(file, redis), ci(each_kind, quorum))]

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use nix::unistd::getppid;
-
 use super::enclosing_run;
+use super::own_script::OwnScript;
 use super::skip::Skip;
 use crate::codes::{MessageCode, log_error, log_info, log_warn};
 use crate::command::view::messages;
@@ -14,7 +13,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::TakenKey;
 use crate::holder::{self, Lease, LeaseSet};
 use crate::keeper::kept;
-use crate::model::{self, AcquireRequest, CommandExit, Key, LeaseId, Refusal, Released, WaitMode};
+use crate::model::{self, AcquireRequest, CommandExit, Holder, Key, LeaseId, Mode, Refusal, Released, WaitMode};
 use crate::store::{Store, StoreError};
 
 /// Checks that the store supports the mode and the terms of the request.
@@ -66,7 +65,7 @@ pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, patience:
     AcquireRequest {
         lease,
         level: lease,
-        mode: model::Mode::Exclusive,
+        mode: Mode::Exclusive,
         ttl: Some(ttl),
         patience,
         if_fence: None,
@@ -122,37 +121,65 @@ pub(in crate::command) fn skip_busy(
     settings: &Settings,
     store: &dyn Store,
     TakenKey { key, holders, waiting, now, .. }: &TakenKey,
+    own_script: Option<OwnScript>,
 ) -> Skip {
-    let gave_up = match options.limits.wait {
-        Some(wait) if !wait.is_zero() && options.if_fence.is_none() => {
-            format!("; gave up after {}", messages::span(wait))
-        }
-        _ => String::new(),
-    };
     let terms = &options.details.terms;
     let mut taken = messages::taken(key, holders, *waiting, *now);
     if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(terms)) {
         taken.push_str(", and two runs of the same owner cannot hold it at once");
     } else if !holders.is_empty() && options.mode.fits(holders.iter().map(|hold| hold.mode)) {
         taken.push_str(", and other waiters are ahead in the queue");
+    } else {
+        taken.push_str(&other_slots(options.mode, holders));
     }
-    let end = enclosing_run::way_out(holders).map_or(gave_up, Into::into);
+    let way_out = enclosing_run::way_out(holders);
+    let end = way_out.map_or_else(|| gave_up(options), Into::into);
     let mut message = format!("{taken}{}{end}", messages::place(settings, store));
-    let own = [options.requester.pid.cast_signed(), getppid().as_raw()];
-    let is_own = holders.iter().any(|holder| own.iter().any(|pid| kept::is_for(holder, *pid)));
+    let own_script = own_script.filter(|_| way_out.is_none());
+    let is_acquire = options.requester.pid != std::process::id();
+    let is_own = is_acquire && holders.iter().any(|holder| kept::is_for(holder, options.requester.pid.cast_signed()));
     if is_own {
         // The script may take this for another instance of itself, and end.
         message.push_str("; that is this very process, which already holds the lock and keeps it after 'exec'");
+    } else if let Some(script) = &own_script {
+        message.push_str(&script.refusal());
     }
     let mut skip = Skip::busy(options, holders, message);
-    skip.is_mistake = is_own;
+    skip.is_mistake = is_own || own_script.is_some();
     skip
+}
+
+/// Returns for how long a request has waited in vain, as the end of a message. It is empty if the request has not waited.
+pub(in crate::command) fn gave_up(options: &RequestOptions) -> String {
+    match options.limits.wait {
+        Some(wait) if !wait.is_zero() && options.if_fence.is_none() => {
+            format!("; gave up after {}", messages::span(wait))
+        }
+        _ => String::new(),
+    }
+}
+
+/// Returns that the holders have another number of slots than a request in this `mode`, as part of a sentence.
+///
+/// The text is empty if all numbers are the same.
+pub(in crate::command) fn other_slots(mode: Mode, holders: &[Holder]) -> String {
+    let Mode::Slots(own) = mode else { return String::new() };
+    let sizes = holders.iter().filter_map(|holder| match holder.mode {
+        Mode::Slots(size) if size != own => Some(size),
+        _ => None,
+    });
+    sizes.min().map_or_default(|other| {
+        format!(", and a holder has '--slots {other}', not {own}: the smallest number counts, so give all the same")
+    })
 }
 
 /// Returns why the store refuses the request.
 pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Refusal) -> String {
     let key = &options.key;
     let owner = options.details.terms.owner.as_deref();
+    // A run passes its leases on in this variable.
+    let is_in_script = options.details.terms.nested && std::env::var_os(EnclosingLeases::VARIABLE).is_none();
+    let around = if is_in_script { "the script around this dlock" } else { "the enclosing dlock run" };
     match refusal {
         Refusal::Fence(fence) => {
             let expected = options.if_fence.unwrap_or_default();
@@ -170,7 +197,7 @@ pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Re
                  {ahead} ahead of the store's"
             )
         }
-        Refusal::TooDeep(0) => format!("'{key}' is already held by the enclosing dlock run, and cannot be reentered"),
+        Refusal::TooDeep(0) => format!("'{key}' is already held by {around}, and cannot be reentered"),
         Refusal::TooDeep(limit) => format!("'{key}' can be reentered at most {limit} levels deep; see '--max-reentry'"),
         Refusal::Narrower(mode) if owner.is_some() => {
             format!(
@@ -179,14 +206,14 @@ pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Re
             )
         }
         Refusal::Narrower(mode) => {
-            format!(
-                "'{key}' is already held by the enclosing dlock run as {mode}, and cannot be reentered as {}",
-                options.mode
-            )
+            format!("'{key}' is already held by {around} as {mode}, and cannot be reentered as {}", options.mode)
         }
         Refusal::Lost if owner.is_some() => {
             let owner = owner.unwrap_or_default();
-            format!("the lease of the owner '{owner}' on '{key}' has ended before this dlock could use it")
+            format!(
+                "the lease of the owner '{owner}' on '{key}' has ended, so others may have used the key; start again \
+                 with 'dlock acquire'"
+            )
         }
         Refusal::Lost if std::env::var_os(EnclosingLeases::VARIABLE).is_none() => {
             format!("'{key}' was unlocked before this dlock could use it")

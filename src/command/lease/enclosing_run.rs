@@ -4,6 +4,7 @@
 
 use std::env;
 
+use super::own_script::OwnScript;
 use super::wait_progress;
 use crate::codes::log_warn;
 use crate::config::EnclosingLeases;
@@ -20,6 +21,7 @@ pub(in crate::command) fn start_wait(
     store: &dyn Store,
     key: &Key,
     lease: Option<LeaseId>,
+    own_script: Option<OwnScript>,
 ) -> Option<Box<dyn WaitProgress>> {
     // Only a process inside a run needs the request.
     let holders = || store.inspect_head(key).ok().flatten().map(|record| record.holders);
@@ -32,6 +34,8 @@ pub(in crate::command) fn start_wait(
             Waiting,
             "'{key}' is held by the dlock run that started this job (pid {pid}); waiting for that run to end"
         );
+    } else if own_script.is_some_and(|script| !script.announce_wait()) {
+        return None;
     }
     Some(wait_progress::show(settings, std::slice::from_ref(key), lease))
 }
@@ -43,10 +47,11 @@ fn holding_run(holders: &[Holder]) -> Option<EnclosingRun> {
     holders.iter().filter(|holder| holder.pause.is_none()).map(run_of).collect::<Option<Vec<_>>>()?.pop()
 }
 
-/// Returns whether a run has acquired a lease, or has entered it for its owner.
+/// Returns whether a run has acquired a lease, or has entered it.
 fn is_inside(run: &EnclosingRun, holder: &Holder) -> bool {
-    let mut processes = holder.info.process.iter().chain(holder.steps().flat_map(|step| &step.process));
-    processes.any(|process| run.dlock.is_named_by(process))
+    let of_steps = holder.steps().flat_map(|step| &step.process);
+    let of_inner_runs = holder.levels.iter().filter_map(|level| level.run.as_ref()?.info.process.as_ref());
+    holder.info.process.iter().chain(of_steps).chain(of_inner_runs).any(|process| run.dlock.is_named_by(process))
 }
 
 /// Returns whether a stop of this holder would stop this process, too.

@@ -8,7 +8,7 @@ use crate::model::{BuildState, Key, Obstacle, SkipReason};
 
 /// Returns the skip of a request that meets this obstacle.
 ///
-/// Returns `None` if the owner has a lease that the request cannot join. That is an error in the options.
+/// Returns `None` if the owner has a lease that the request cannot join, or has lost its lease. Both are errors.
 pub(in crate::command) fn skip(obstacle: &Obstacle, options: &RequestOptions) -> Option<Skip> {
     let key = &options.key;
     Some(match obstacle {
@@ -30,7 +30,7 @@ pub(in crate::command) fn skip(obstacle: &Obstacle, options: &RequestOptions) ->
             let message = format!("'{key}': removed from the queue by {}", by.with_note());
             Skip::new(options, SkipReason::Removed, Some(by), MessageCode::Removed, message)
         }
-        Obstacle::Owned(_) => return None,
+        Obstacle::Owned(_) | Obstacle::Ended => return None,
     })
 }
 
@@ -38,6 +38,12 @@ pub(in crate::command) fn skip(obstacle: &Obstacle, options: &RequestOptions) ->
 pub(in crate::command) fn job_inside_lease(key: &Key, option: &str) -> ExitError {
     let problem = format!("'{option}' has no effect inside the lease of the owner of '{key}'");
     ExitError::usage(format!("{problem}; leave out that option or the owner"))
+}
+
+/// Returns the error of a run that `option` makes a job, if it would enter the lease of its script.
+pub(in crate::command) fn job_inside_script(key: &Key, option: &str) -> ExitError {
+    let problem = format!("'{option}' has no effect inside the lease that this script holds on '{key}'");
+    ExitError::usage(format!("{problem}; leave out that option, or release the key first"))
 }
 
 /// Returns the error of `dlock acquire --while`, if its owner holds the key without a keeper.

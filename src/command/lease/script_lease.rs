@@ -16,7 +16,7 @@ pub(in crate::command) fn find<'a>(record: &'a Record, name: &LeaseName) -> Opti
             && (name.owner.is_none() || terms.owner == name.owner)
     };
     // A run may finish inside a lease that its owner has released.
-    let is_held = |hold: &&Holder| if is_of_run(hold) { !hold.is_cooling() } else { hold.has_first_level() };
+    let is_held = |hold: &&Holder| if hold.is_of_run() { !hold.is_cooling() } else { hold.has_first_level() };
     record.holders.iter().filter(is_meant).find(is_held)
 }
 
@@ -31,18 +31,13 @@ pub(in crate::command) fn read(
 ) -> Result<Option<Holder>, ExitError> {
     let record = crate::command::retry(settings, store, || store.inspect_head(&name.key))?;
     let hold = record.as_ref().and_then(|record| find(record, name));
-    if let Some(hold) = hold.filter(|hold| is_of_run(hold)) {
+    if let Some(hold) = hold.filter(|hold| hold.is_of_run()) {
         let (lease, key) = (hold.lease.short(), &name.key);
         let message = format!("lease {lease} of '{key}' belongs to a 'dlock run', which renews and releases it itself");
         return Err(ExitError::usage(message));
     }
     // A keeper releases a revoked lease itself, after it has stopped the script.
     Ok(hold.filter(|hold| !(hold.revoked && hold.has_keeper())).cloned())
-}
-
-/// Returns whether a `dlock run` has acquired this lease.
-fn is_of_run(hold: &Holder) -> bool {
-    hold.attended && !hold.entered && !hold.has_keeper()
 }
 
 /// Reports that the lease does not hold the key any more.

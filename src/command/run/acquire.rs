@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::all_keys::{Acquisition, Busy};
 use super::{Plan, Run, Stop, Supervision, advice};
+use crate::command::lease::own_script::{self, OwnScript};
+use crate::command::lease::skip::Skip;
 use crate::command::lease::{acquire, replace};
 use crate::command::{retry, slips};
 use crate::holder::wait::{self, Answer};
@@ -17,6 +19,7 @@ impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(in crate::command) fn acquire(&mut self) -> Result<(), Stop> {
         self.report_slips()?;
+        self.join_named_lease()?;
         self.check_job_early()?;
         acquire::check_mode(&self.plan.options.request, &*self.store)?;
         if self.plan.options.request.details.terms.replace {
@@ -51,6 +54,20 @@ impl Run<'_> {
         match slips::show_once(slips, &self.plan.options.request.key, &self.store, limit, events)? {
             ControlFlow::Continue(()) => Ok(()),
             ControlFlow::Break(signal) => Err(self.report.end_by(signal)),
+        }
+    }
+
+    /// Lets the run enter the lease that its script has put into `DLOCK_LEASE`, if that holds one of its keys.
+    fn join_named_lease(&mut self) -> Result<(), Stop> {
+        // `dlock guard` has a store of its own.
+        let Some(lease) = self.plan.enclosing.named().filter(|_| self.plan.may_outlive) else { return Ok(()) };
+        let (keys, terms) = (self.plan.keys(), self.plan.options.request.details.terms.clone());
+        let read = move |store: &dyn Store| own_script::key_of(store, &keys, lease, &terms);
+        let Supervision { limit, events, .. } = &mut self.supervision;
+        match wait::read(&self.store, limit, events, read)? {
+            Answer::Found(Some(key)) => Ok(self.plan.join_script(&*self.store, &key, lease)?),
+            Answer::Signal(signal) => Err(self.report.end_by(signal)),
+            _ => Ok(()),
         }
     }
 
@@ -109,7 +126,7 @@ impl Run<'_> {
     }
 
     /// Skips the run because a key is still taken, or because the job does not need it any more.
-    fn give_up(&mut self, Busy { options, mut taken }: Busy) -> Stop {
+    fn give_up(&mut self, Busy { options, mut taken, turn }: Busy) -> Stop {
         let store = &*self.store;
         let main = &self.plan.options.request;
         let has_waited = main.limits.wait != Some(Duration::ZERO);
@@ -126,6 +143,9 @@ impl Run<'_> {
             }
         }
         self.report.set_holders(&taken.holders, taken.now);
-        acquire::skip_busy(&options, &self.plan.settings, store, &taken).into()
+        if let Some(turn) = turn {
+            return Skip::busy(&options, &taken.holders, turn.refusal(&acquire::gave_up(&options))).into();
+        }
+        acquire::skip_busy(&options, &self.plan.settings, store, &taken, OwnScript::of_run(&taken, &options)).into()
     }
 }

@@ -11,6 +11,8 @@ use super::requests::Requests;
 use super::{Stop, confirm};
 use crate::codes::{log_info, log_warn};
 use crate::command::lease::outlived_run::Fate;
+use crate::command::lease::own_script::OwnScript;
+use crate::command::lease::turn::{self, Turn};
 use crate::command::lease::{acquire, enclosing_run, obstacle};
 use crate::command::retry;
 use crate::config::settings::Settings;
@@ -40,6 +42,8 @@ pub(super) struct Busy {
     /// The options of the request for that key.
     pub(super) options: Box<RequestOptions>,
     pub(super) taken: TakenKey,
+    /// The turn for which a nested run has waited.
+    pub(super) turn: Option<Turn>,
 }
 
 /// The result of an attempt to acquire all keys.
@@ -163,8 +167,15 @@ impl Acquisition<'_> {
         options.details.next_key = plan.keys().into_iter().find(is_next).cloned();
         let is_job = *key == plan.request.key && (plan.once_per.is_some() || options.details.is_scheduled);
         let joining = if is_job { Joining::Never } else { Joining::Enter };
-        let claim = Claim::new(Arc::clone(store), key.clone(), self.requests().request(&options)?, joining);
-        let start_wait = |_: &[TakenKey], level| enclosing_run::start_wait(settings, &**store, key, level);
+        let request = self.requests().request(&options)?;
+        let claim = Claim::new(Arc::clone(store), key.clone(), request.clone(), joining);
+        let start_wait = |taken: &[TakenKey], level| {
+            let taken = TakenKey::find(taken, key);
+            if options.details.terms.nested {
+                return turn::start_wait(store, &taken, &request);
+            }
+            enclosing_run::start_wait(settings, &**store, key, level, OwnScript::of_run(&taken, &options))
+        };
         let ended = wait::wait(claim, *self.limit, leases, self.events, &start_wait)?;
         if let End::Signal(_) = ended.end {
             // Little time is left, and a lease blocks others for longer than a waiter does.
@@ -174,7 +185,7 @@ impl Acquisition<'_> {
         if let (Answer::Busy(_) | Answer::Refused(..), Some(lost)) = (&answer, leases.lost()) {
             return Ok(Round::Lost(lost.clone()));
         }
-        if matches!(answer, Answer::Refused(_, Refusal::Lost)) && self.forget_finished_run(key)? {
+        if self.finds_other_way(&answer, &options)? {
             return self.acquire_key(key, leases);
         }
         Ok(match self.accept(answer, |_| options.clone())? {
@@ -184,19 +195,52 @@ impl Acquisition<'_> {
                 Round::Granted
             }
             Waited::Busy(_) if leases.is_paused() => Round::Paused,
-            Waited::Busy(taken) => Round::Busy(Busy { options: Box::new(options), taken: TakenKey::find(&taken, key) }),
+            Waited::Busy(taken) => {
+                let taken = TakenKey::find(&taken, key);
+                let turn = Turn::find(key, &taken.holders, &request);
+                Round::Busy(Busy { options: Box::new(options), taken, turn })
+            }
         })
     }
 
+    /// Returns whether the run should ask again after this answer to a request with these options.
+    ///
+    /// It then enters the shared lease of its script, or no longer enters a lease that is over.
+    pub(super) fn finds_other_way(&mut self, answer: &Answer, options: &RequestOptions) -> Result<bool, StoreError> {
+        match answer {
+            Answer::Refused(key, Refusal::Lost) if *key == options.key => self.forget_finished_run(key),
+            Answer::Busy(taken) => {
+                let taken = TakenKey::find(taken, &options.key);
+                let lease = OwnScript::of_run(&taken, options).and_then(|script| script.shared_lease());
+                // The store has refused a lease that the run has tried before.
+                let Some(lease) = lease.filter(|lease| !self.enclosing.is_of_script(*lease)) else { return Ok(false) };
+                self.enclosing.add_script(self.store.identity(), &options.key, lease);
+                Ok(true)
+            }
+            _ => Ok(false),
+        }
+    }
+
     /// Forgets the enclosing run of a key if it has finished since this run began. Returns whether it has.
+    ///
+    /// The lease of a script is forgotten however it has ended, because a run that starts after that end would not find it either.
     fn forget_finished_run(&mut self, key: &Key) -> Result<bool, StoreError> {
         let store = &**self.store;
         let Some(lease) = self.enclosing.lease(store.identity(), key) else { return Ok(false) };
-        if !self.may_outlive || retry(self.settings, store, || Fate::read(store, key, lease))? != Fate::Finished {
+        if !self.may_outlive {
             return Ok(false);
         }
-        self.enclosing.forget(lease);
-        Ok(true)
+        let is_over = self.enclosing.is_of_script(lease)
+            || match retry(self.settings, store, || Fate::read(store, key, lease))? {
+                Fate::Finished => true,
+                // A step has left the lease of its owner. If it had been stopped, it would have stopped this process, too.
+                Fate::Held => self.enclosing.has_local_holder(lease),
+                Fate::Lost => false,
+            };
+        if is_over {
+            self.enclosing.forget(lease);
+        }
+        Ok(is_over)
     }
 
     pub(super) fn requests(&self) -> Requests<'_> {

@@ -7,7 +7,7 @@ use super::{RunReport, advice, emptied_file};
 use crate::child::Environment;
 use crate::cli::args;
 use crate::command::lease::outlived_run::Fate;
-use crate::command::lease::replace;
+use crate::command::lease::{obstacle, own_script, replace};
 use crate::command::{retry, slips};
 use crate::config::settings::Settings;
 use crate::config::slips::Slip;
@@ -161,17 +161,39 @@ impl Plan {
         self.enclosing.lease(store.identity(), &self.options.request.key).is_some()
     }
 
-    /// Returns the keys of the run that an enclosing run has held, each with its lease.
-    pub(super) fn enclosing_leases(&self, store: &dyn Store) -> Vec<(Key, LeaseId)> {
-        let keys = self.pool.as_ref().map_or_else(|| self.options.keys(), |pool| pool.keys.iter().collect());
-        keys.into_iter().filter_map(|key| Some((key.clone(), self.enclosing.lease(store.identity(), key)?))).collect()
+    /// Returns the keys that the run needs, or those of its pool.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        self.pool.as_ref().map_or_else(|| self.options.keys().into_iter().cloned().collect(), |pool| pool.keys.clone())
     }
 
-    /// Forgets the enclosing runs that have finished, and calls [`Self::refuse_nested_job`]. This is for a dry run, which has no wait.
+    /// Returns the keys of the run that an enclosing run has held, each with its lease.
+    pub(super) fn enclosing_leases(&self, store: &dyn Store) -> Vec<(Key, LeaseId)> {
+        self.keys()
+            .into_iter()
+            .filter_map(|key| self.enclosing.lease(store.identity(), &key).map(|lease| (key, lease)))
+            .collect()
+    }
+
+    /// Lets the run enter the lease that its script holds on `key`. Fails if the run is the job of that key.
+    pub(super) fn join_script(&mut self, store: &dyn Store, key: &Key, lease: LeaseId) -> Result<(), ExitError> {
+        if let Some(option) = self.job_option().filter(|_| *key == self.options.request.key) {
+            return Err(obstacle::job_inside_script(key, option));
+        }
+        self.enclosing.add_script(store.identity(), key, lease);
+        Ok(())
+    }
+
+    /// Finds the leases that the run would enter, and calls [`Self::refuse_nested_job`]. This is for a dry run, which has no wait.
     pub(super) fn resolve_nesting_for_dry_run(&mut self, store: &dyn Store) -> Result<(), ExitError> {
         for (key, lease) in self.enclosing_leases(store) {
             if retry(&self.settings, store, || Fate::read(store, &key, lease))? == Fate::Finished {
                 self.enclosing.forget(lease);
+            }
+        }
+        if let Some(lease) = self.enclosing.named() {
+            let (keys, terms) = (self.keys(), &self.options.request.details.terms);
+            if let Some(key) = retry(&self.settings, store, || own_script::key_of(store, &keys, lease, terms))? {
+                self.join_script(store, &key, lease)?;
             }
         }
         self.refuse_nested_job(store)

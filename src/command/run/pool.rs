@@ -7,15 +7,17 @@ use std::sync::Arc;
 use super::Stop;
 use super::all_keys::{Acquisition, Waited};
 use crate::cli::args;
+use crate::command::lease::own_script::OwnScript;
 use crate::command::lease::skip::Skip;
-use crate::command::lease::{enclosing_run, wait_progress};
+use crate::command::lease::turn::{self, Turn};
+use crate::command::lease::{acquire, enclosing_run, wait_progress};
 use crate::command::open_store;
 use crate::command::view::messages;
 use crate::config;
 use crate::exit::ExitError;
 use crate::holder::LeaseSet;
 use crate::holder::wait::{self, PoolClaim, Reopen, TakenKey};
-use crate::model::{Key, SkipReason};
+use crate::model::{AcquireRequest, Key, SkipReason};
 use crate::store::OpenMode;
 use crate::url_scheme::Scheme;
 
@@ -57,17 +59,29 @@ impl KeyPool {
         let Acquisition { settings, store, .. } = *run;
         let options: Vec<_> = self.keys.iter().map(|key| run.requests().options_for(key)).collect();
         let requests = options.iter().map(|options| Ok((options.key.clone(), run.requests().request(options)?)));
-        let requests = requests.collect::<Result<_, ExitError>>()?;
+        let requests: Vec<_> = requests.collect::<Result<_, ExitError>>()?;
         let is_database = Scheme::is_of_database(store.identity());
         let reopen = is_database.then(|| -> Reopen {
             let settings = settings.clone();
             Box::new(move || open_store(&settings, OpenMode::Lock))
         });
-        let claim = PoolClaim::new(Arc::clone(store), reopen, requests, run.limit);
-        let start_wait =
-            |taken: &[TakenKey], _| way_out(taken).is_none().then(|| wait_progress::show(settings, &self.keys, None));
+        let claim = PoolClaim::new(Arc::clone(store), reopen, requests.clone(), run.limit);
+        let start_wait = |taken: &[TakenKey], _| {
+            if let Some((taken, request)) = first_turn(taken, &requests) {
+                // Another key may become free, even if this turn never ends.
+                return turn::start_wait(store, taken, request).or_else(|| Some(Box::new(())));
+            }
+            let own_script = taken.iter().find_map(|taken| OwnScript::of_run(taken, &run.plan.request));
+            let waits = way_out(taken).is_none() && own_script.is_none_or(|script| script.announce_wait());
+            waits.then(|| wait_progress::show(settings, &self.keys, None))
+        };
         let ended = wait::wait(claim, *run.limit, leases, run.events, &start_wait)?;
         let answer = ended.conclude(run.limit)?;
+        for options in &options {
+            if run.finds_other_way(&answer, options)? {
+                return self.acquire(run, leases);
+            }
+        }
         let position = |key: &Key| self.keys.iter().position(|other| other == key).unwrap_or_default();
         match run.accept(answer, |key| options[position(key)].clone())? {
             Waited::Lease(lease) => {
@@ -78,18 +92,26 @@ impl KeyPool {
                 run.report.set_key(&key);
                 Ok(key)
             }
-            Waited::Busy(taken) => Err(self.give_up(run, &taken).into()),
+            Waited::Busy(taken) => Err(self.give_up(run, &taken, &requests).into()),
         }
     }
 
     /// Returns the skip of the run. Its message says who holds the keys.
-    fn give_up(&self, run: &mut Acquisition, taken: &[TakenKey]) -> Skip {
+    fn give_up(&self, run: &mut Acquisition, taken: &[TakenKey], requests: &[(Key, AcquireRequest)]) -> Skip {
         let options = &run.plan.request;
         let store = &**run.store;
-        let end = match (way_out(taken), options.limits.wait) {
-            (Some(way_out), _) => way_out.into(),
-            (None, Some(wait)) if !wait.is_zero() => format!("; gave up after {}", messages::span(wait)),
-            (None, _) => String::new(),
+        let turn =
+            first_turn(taken, requests).and_then(|(taken, request)| Turn::find(&taken.key, &taken.holders, request));
+        let own_script = taken.iter().find_map(|taken| OwnScript::of_run(taken, options));
+        let gave_up = acquire::gave_up(options);
+        let end = match (turn, way_out(taken), own_script) {
+            (Some(turn), ..) => format!("; {}", turn.refusal(&gave_up)),
+            (_, Some(way_out), _) => way_out.into(),
+            (.., Some(script)) => gave_up + &script.refusal(),
+            _ => {
+                let holders: Vec<_> = taken.iter().flat_map(|taken| taken.holders.clone()).collect();
+                acquire::other_slots(options.mode, &holders) + &gave_up
+            }
         };
         let first = TakenKey::find(taken, &options.key);
         let holders = messages::all_taken(if taken.is_empty() { std::slice::from_ref(&first) } else { taken });
@@ -101,6 +123,17 @@ impl KeyPool {
         skip.reason = if self.keys.iter().all(is_paused) { SkipReason::Paused } else { SkipReason::Timeout };
         skip
     }
+}
+
+/// Returns the first key at which the run waits for its turn inside a lease, with the request for that key.
+fn first_turn<'a>(
+    taken: &'a [TakenKey],
+    requests: &'a [(Key, AcquireRequest)],
+) -> Option<(&'a TakenKey, &'a AcquireRequest)> {
+    requests.iter().find_map(|(key, request)| {
+        let taken = taken.iter().find(|taken| taken.key == *key)?;
+        Turn::find(key, &taken.holders, request).map(|_| (taken, request))
+    })
 }
 
 /// Returns how to get a key if an enclosing run holds all of them, so that a wait would never end.

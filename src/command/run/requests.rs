@@ -23,6 +23,7 @@ impl Requests<'_> {
         if let Some(lease) = self.enclosing.lease(self.store.identity(), key) {
             // The enclosing run has entered for the owner.
             details.terms.owner = None;
+            details.terms.nested = true;
             details.terms.inside = self.enclosing.levels(lease);
         }
         if key == main && confirm::tentative_number(self.plan).is_some() {

@@ -98,9 +98,7 @@ impl Run<'_> {
     fn environment_for_reentry(&mut self) -> Environment {
         let mut enclosing = mem::take(&mut self.plan.enclosing);
         for lease in self.leases.iter() {
-            if lease.is_step() || !enclosing.levels(lease.id()).is_empty() {
-                enclosing.add_level(lease.id(), lease.level());
-            }
+            enclosing.add_level(lease.id(), lease.level());
         }
         let held: Vec<_> = self.leases.iter().map(|lease| (lease.key(), lease.id())).collect();
         let process = self.plan.options.request.requester.process.as_deref();

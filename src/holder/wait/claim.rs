@@ -1,22 +1,30 @@
-//! Requests one key: in its queue, or inside the lease that the owner of the request has already.
+//! Requests one key: in its queue, or inside the lease of its owner or of an enclosing run.
 
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::pool_watch::MAX_PAUSE;
 use super::requester::Requester;
 use super::{Answer, Goal, TakenKey, TryResult};
 use crate::clock::{self, BootInstant};
 use crate::codes::{log_info, log_warn};
 use crate::holder::{Lease, new_lease_id};
 use crate::model::{
-    AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Obstacle, Record, Refusal, Request, Terms,
+    AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Mode, Obstacle, Record, Refusal, Request, Terms,
 };
+use crate::store::retry::backoff_time;
 use crate::store::{ErrorKind, Store, StoreError, WaitFor};
 
-/// How often a client reads the record while it waits for the lease of its owner.
-const OWNER_POLL: Duration = Duration::from_millis(200);
+/// The shortest and the longest pause between two reads of a client that waits outside the queue, on a fast store.
+const INSIDE_POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
+
+/// That pause is this fraction of the wait so far, so that short turns follow each other quickly.
+const INSIDE_POLL_DIVISOR: u32 = 10;
+
+/// On a slow store, that pause is this many times as long as a read, up to [`MAX_PAUSE`].
+const INSIDE_RELIEF_FACTOR: u32 = 3;
 
 /// How often a waiter repeats its request if it ignores pauses or replaces holders.
 ///
@@ -41,9 +49,9 @@ pub(crate) enum Joining {
 
 /// The next request. Each has a try of its own, so that the wait can end between two.
 enum Phase {
-    /// Request the key.
+    /// Request the key, or the lease of an enclosing run.
     Queue,
-    /// Read whether the client can join this lease of its owner.
+    /// Read whether the client can join this lease.
     Inspect(LeaseId),
     /// Add a level to the lease of this holder.
     Enter(Box<Holder>),
@@ -55,7 +63,7 @@ enum Phase {
 
 /// A client that wants one key.
 pub(crate) struct Claim {
-    /// The request for a lease of its own.
+    /// The request for a lease of its own, or for that of an enclosing run.
     wanted: AcquireRequest,
     terms: Terms,
     joining: Joining,
@@ -67,6 +75,11 @@ pub(crate) struct Claim {
     /// Whether the last entry was refused, although the record had shown no reason.
     has_missed: bool,
     has_logged: bool,
+    /// Whether the client has been in the queue.
+    has_queued: bool,
+    began: BootInstant,
+    /// How long the last read of the record took.
+    read_took: Duration,
 }
 
 /// Returns a new id for a lease or a level.
@@ -85,6 +98,9 @@ impl Claim {
             phase: Phase::Queue,
             has_missed: false,
             has_logged: false,
+            has_queued: false,
+            began: BootInstant::now(),
+            read_took: Duration::ZERO,
         }
     }
 
@@ -118,6 +134,7 @@ impl Claim {
     fn request(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
         let until = BootInstant::now().after(timeout);
         let (decision, sent) = self.requester.acquire(timeout)?;
+        let is_entry = self.requester.request.level != self.requester.request.lease;
         let answer = match (decision, mem::replace(&mut self.phase, Phase::Queue)) {
             (Decision::Granted(grant, slot), Phase::Enter(holder)) if self.joining == Joining::Enter => {
                 let ttl = holder.terms().ttl().or(self.wanted.ttl).unwrap_or_default();
@@ -128,23 +145,20 @@ impl Claim {
                 return Ok(TryResult::Again);
             }
             (Decision::Granted(grant, slot), _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
-            (Decision::Queued, _) => return Ok(TryResult::Taken(Vec::new())),
+            (Decision::Queued(kept), _) => return self.queued(kept),
+            (Decision::Busy(mut holders, _), _) if is_entry && !holders.is_empty() => {
+                return Ok(self.missed(holders.swap_remove(0), until));
+            }
             (Decision::Busy(mut holders, waiting), _) => {
                 holders.retain(|holder| holder.pause.is_none() || !self.terms.ignore_pause);
                 Answer::Busy(self.taken(holders, waiting))
             }
-            (Decision::Refused(Refusal::TooDeep(_) | Refusal::Lost), Phase::Enter(holder)) => {
-                // A minority of a quorum may have let this client in.
-                self.requester.take_back(until.left());
-                // The next read may find a better reason than a busy key.
-                let is_first_miss = !mem::replace(&mut self.has_missed, true);
-                self.phase = Phase::Inspect(holder.lease);
-                return Ok(if is_first_miss { TryResult::Again } else { self.wait_for(*holder) });
-            }
+            (Decision::Refused(Refusal::Lost), Phase::Enter(holder)) => return Ok(self.missed(*holder, until)),
+            (Decision::Obstructed(Obstacle::Ended), _) => Answer::Refused(self.requester.key.clone(), Refusal::Lost),
             (Decision::Refused(refusal), _) => Answer::Refused(self.requester.key.clone(), refusal),
             // The record shows whether a newer build has superseded this one, while another run is inside.
             (Decision::Obstructed(Obstacle::Owned(holder)), _)
-                if self.joining == Joining::Enter && holder.levels.len() > 1 =>
+                if self.joining == Joining::Enter && !holder.is_unentered() =>
             {
                 self.phase = Phase::Inspect(holder.lease);
                 return Ok(TryResult::Again);
@@ -161,10 +175,48 @@ impl Claim {
         Ok(TryResult::Done(answer))
     }
 
-    /// Reads the record, and goes on with the lease of the owner if that still has it.
+    /// Returns the result of a request that waits in the queue, behind the leases that are `kept` for scripts.
+    fn queued(&mut self, kept: Option<Vec<Holder>>) -> Result<TryResult, StoreError> {
+        let kept = match kept {
+            Some(kept) => kept,
+            // Only the start of a wait needs them.
+            None if self.has_queued => Vec::new(),
+            None => self.store().inspect_head(&self.requester.key)?.map_or_default(|record| record.kept_leases()),
+        };
+        self.has_queued = true;
+        Ok(TryResult::Taken(if kept.is_empty() { Vec::new() } else { self.taken(kept, 0) }))
+    }
+
+    /// Goes on after a re-entry into the lease of `holder` has failed. Its request has to end at `until`.
+    fn missed(&mut self, holder: Holder, until: BootInstant) -> TryResult {
+        // A minority of a quorum may have let this client in.
+        self.requester.take_back(until.left());
+        // The next read may find a better reason than a busy key.
+        let is_first_miss = !mem::replace(&mut self.has_missed, true);
+        self.phase = Phase::Inspect(holder.lease);
+        if is_first_miss { TryResult::Again } else { self.wait_for(holder) }
+    }
+
+    /// Requests the lease of the enclosing run again, unless the `record` shows that it is still the turn of another run.
+    fn await_turn(&mut self, record: &Record) -> Result<TryResult, StoreError> {
+        let entry = AcquireRequest { level: new_id()?, ..self.wanted.clone() };
+        Ok(match (record.foresee(&entry), record.hold(entry.lease)) {
+            (Decision::Busy(..), Some(holder)) if holder.is_shared_around(&Request::of(&entry)) => {
+                TryResult::Done(Answer::Refused(record.key.clone(), Refusal::Narrower(Mode::Shared)))
+            }
+            (Decision::Busy(..), Some(holder)) => self.wait_for(holder.clone()),
+            _ => self.turn_to(Phase::Queue, entry),
+        })
+    }
+
+    /// Reads the record, and goes on with the lease of the enclosing run, or with that of the owner if it still has it.
     fn inspect(&mut self, lease: LeaseId) -> Result<TryResult, StoreError> {
-        let key = &self.requester.key;
+        let (key, sent) = (&self.requester.key, BootInstant::now());
         let record = self.store().inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
+        self.read_took = BootInstant::now().since(sent);
+        if self.terms.nested {
+            return self.await_turn(&record);
+        }
         let owner = self.terms.owner.as_deref().unwrap_or_default();
         let Some(holder) = record.hold(lease).filter(|holder| holder.belongs_to(owner)) else {
             // A run relies on what the earlier steps of its owner have left, and another client may have had the key since.
@@ -187,7 +239,7 @@ impl Claim {
             Joining::Keep if !holder.has_keeper() => self.obstructed(Obstacle::Owned(holder)),
             // The end of the other process would end the lease for both.
             Joining::Keep | Joining::Renew { .. } if (self.is_foreign)(&holder) => self.wait_for(*holder),
-            Joining::Enter if holder.levels.len() > 1 => self.wait_for(*holder),
+            Joining::Enter if holder.rivals(&Request::of(&entry)).next().is_some() => self.wait_for(*holder),
             Joining::Enter => self.turn_to(Phase::Enter(holder), entry),
             // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.
             Joining::Keep | Joining::Renew { .. } => {
@@ -200,7 +252,7 @@ impl Claim {
         })
     }
 
-    /// Waits until the client can join the lease of its owner, or until that has ended.
+    /// Waits until the client can join a lease, or until that has ended.
     fn wait_for(&mut self, holder: Holder) -> TryResult {
         self.phase = Phase::Inspect(holder.lease);
         self.has_missed = false;
@@ -256,7 +308,7 @@ impl Goal for Claim {
             let timeout = (self.terms.ignore_pause || self.terms.replace).then_some(PAUSE_POLL);
             return store.await_change(key, &WaitFor::Turn(request.level), timeout);
         }
-        if !mem::replace(&mut self.has_logged, true) {
+        if !self.terms.nested && !mem::replace(&mut self.has_logged, true) {
             let owner = self.terms.owner.as_deref().unwrap_or_default();
             if self.terms.replace {
                 log_warn!(
@@ -268,7 +320,8 @@ impl Goal for Claim {
                 log_info!(Waiting, "waiting for another run inside the lease of '{owner}' on '{key}'");
             }
         }
-        clock::sleep(OWNER_POLL);
+        let pause = (BootInstant::now().since(self.began) / INSIDE_POLL_DIVISOR).clamp(INSIDE_POLL.0, INSIDE_POLL.1);
+        clock::sleep(backoff_time(pause.max(MAX_PAUSE.min(self.read_took * INSIDE_RELIEF_FACTOR))));
         Ok(())
     }
 }

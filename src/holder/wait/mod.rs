@@ -75,7 +75,7 @@ pub(crate) enum TryResult<F = Infallible> {
     Done(Answer<F>),
     /// Another request has to follow at once.
     Again,
-    /// The caller has to wait for one of these keys. A waiter in a queue does not learn the holders.
+    /// The caller has to wait for one of these keys. A waiter in a queue learns only the leases of keepers.
     Taken(Vec<TakenKey>),
 }
 

@@ -12,7 +12,7 @@ use super::claim::{Claim, Joining, new_id};
 use super::pool_watch::{MAX_PAUSE, PoolWatch, Reopen};
 use super::{Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::clock::BootInstant;
-use crate::model::{AcquireRequest, Key, LevelId, Record, Terms, WaitMode};
+use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Request, Terms, WaitMode};
 use crate::store::{Store, StoreError};
 
 /// A client that wants any one of several keys.
@@ -58,10 +58,18 @@ impl PoolClaim {
     fn candidates(&self, records: &[Record]) -> VecDeque<Key> {
         let request = |record: &Record| &self.requests[&record.key];
         let (mut inherited, mut others): (Vec<_>, Vec<_>) = records.iter().partition(|it| is_entry(request(it)));
+        let is_unnested = inherited.is_empty();
         // Without any other way, a refused request tells the user why.
         if !others.is_empty() || inherited.iter().any(|record| may_enter(record, request(record))) {
             inherited.retain(|record| may_enter(record, request(record)));
         }
+        // Another key does not have what the earlier steps of the owner have left.
+        let has_no_lease = is_unnested && !others.iter().any(|record| record.is_held_for(&self.terms));
+        if let Some(ended) = others.iter().find(|record| has_no_lease && record.has_ended_for(&self.terms)) {
+            return [ended.key.clone()].into();
+        }
+        others.retain(|record| !record.has_ended_for(&self.terms));
+        inherited.retain(|record| !must_wait(record, request(record)));
         others.retain(|record| record.looks_free(request(record).mode, &self.terms));
         others.sort_by_key(|record| {
             (!record.looks_owned(request(record).mode, &self.terms), self.misses.get(&record.key))
@@ -93,7 +101,13 @@ fn is_entry(request: &AcquireRequest) -> bool {
 /// Returns whether the lease of an enclosing run admits a request. A lost lease does: the request reports the loss.
 fn may_enter(record: &Record, request: &AcquireRequest) -> bool {
     let Some(holder) = record.hold(request.lease) else { return true };
-    holder.mode.contains(request.mode) && holder.levels.len() <= request.max_reentry as usize
+    holder.mode.contains(request.mode) && holder.depth_of(&request.terms()) <= request.max_reentry as usize
+}
+
+/// Returns whether it is the turn of another run inside the lease of an enclosing run.
+fn must_wait(record: &Record, request: &AcquireRequest) -> bool {
+    let is_busy = matches!(record.foresee(request), Decision::Busy(..));
+    is_busy && record.hold(request.lease).is_some_and(|holder| !holder.is_shared_around(&Request::of(request)))
 }
 
 impl Goal for PoolClaim {

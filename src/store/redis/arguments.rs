@@ -58,6 +58,7 @@ pub(super) fn past(record: &Record) -> String {
         ("schedule", record.schedule.as_ref().map(|schedule| json!(schedule))),
         // A holder may have been counted on other nodes already.
         ("tally", record.tally().filter(|_| record.holders.is_empty()).map(|tally| as_stored(json!(tally)))),
+        ("owners", (!record.owners.is_empty() && record.holders.is_empty()).then(|| as_stored(json!(record.owners)))),
         ("sequence", record.sequence.map(Value::from)),
         ("fence", Some(record.fence.0.into())),
         ("forgotten", record.forgotten.map(|forgotten| json!(forgotten))),

@@ -47,6 +47,7 @@ local OFFER = 1000000       -- microseconds, as in the model
 local OFFERS = 16           -- offers at the same time, as in the model
 local MAX_EVENTS = 32
 local MAX_INTERVENTIONS = 8
+local MAX_FORMER_OWNERS = 16
 local MAX_HOSTS = 8         -- hosts whose last refused run is kept
 local KEPT = 30 * 86400     -- seconds that a free key is kept; later fences still rise, since they contain the clock
 local BATCH = 1000          -- maximum number of arguments of a command; Lua can pass a few thousand
@@ -540,7 +541,7 @@ end
 -- Obstacles, as in src/model/obstacle.rs --------------------------------------------------------------------
 
 local belongs_to, is_kept_out, may_supersede, obstacle, dismiss_all
-local apply_terms, take_back_sequence, note_removal, remove_waiter
+local apply_terms, note_owner, take_back, note_removal, remove_waiter
 do
   local REMOVAL_KEPT = 86400000000 -- microseconds, as in the model
 
@@ -558,6 +559,35 @@ do
     return {'refused', 'lost', state, newest}
   end
 
+  -- Returns whether an owner has acquired the key, as in src/model/known_owners.rs.
+  local function is_known(name)
+    local since = fields.forgotten and cjson.decode(fields.forgotten).fence or -1
+    for _, owner in ipairs(cjson.decode(fields.owners or '[]')) do
+      if owner.name == name and tonumber(owner.fence) > since then return true end
+    end
+  end
+
+  -- Notes that the lease with the fencing token `token` belongs to the owner `name`.
+  function note_owner(name, token)
+    local owners, is_held, latest, kept, holding = cjson.decode(fields.owners or '[]'), {}, {}, {}, {}
+    for _, hold in ipairs(holds) do is_held[hold.fence] = true end
+    for _, owner in ipairs(owners) do
+      if owner.fence == token then return end
+      latest[owner.name] = owner
+    end
+    for _, owner in ipairs(owners) do
+      if is_held[owner.fence] then
+        holding[#holding + 1] = owner
+      elseif latest[owner.name] == owner then
+        kept[#kept + 1] = owner
+      end
+    end
+    while #kept > MAX_FORMER_OWNERS do table.remove(kept, 1) end
+    for _, owner in ipairs(holding) do kept[#kept + 1] = owner end
+    kept[#kept + 1] = {name = name, fence = token}
+    set_field('owners', cjson.encode(kept))
+  end
+
   function is_kept_out(terms) return not terms.ignore_pause and crowd_of_holds().paused end
 
   function may_supersede(one, other) return not (other.ignore_pause and is_kept_out(one)) end
@@ -572,6 +602,7 @@ do
     for _, hold in ipairs(terms.owner and holds or {}) do
       if belongs_to(hold, terms.owner) then return {'refused', 'lost', 'owned', hold.lease, encode(hold)} end
     end
+    if terms.owner and not terms.ttl_ms and is_known(terms.owner) then return {'refused', 'lost', 'ended'} end
     if not terms.sequence then return end
     local rivals = waiting_terms()
     for _, hold in ipairs(holds) do
@@ -616,12 +647,21 @@ do
     dismiss_all({sequence = terms.sequence, ignore_pause = true}, terms.ttl_ms and terms.owner)
   end
 
-  function take_back_sequence(id)
+  -- Undoes what the grant of a level has noted about its build and its owner.
+  function take_back(id)
     local hold, _, level = find_level(id)
     if not hold then return end
-    local own = level.step and level.step.build_number
-      or id == hold.lease and #hold.levels == 1 and terms_of(hold.info).sequence
+    local is_unentered = id == hold.lease and #hold.levels == 1
+    local own = level.step and level.step.build_number or is_unentered and terms_of(hold.info).sequence
     if own and own == fields.sequence then set_field('sequence', hold.sequence_before) end
+    if not (is_unentered and fields.owners) then return end
+    local owners = cjson.decode(fields.owners)
+    for at = #owners, 1, -1 do
+      if owners[at].fence == hold.fence then
+        table.remove(owners, at)
+        set_field('owners', #owners > 0 and cjson.encode(owners) or nil)
+      end
+    end
   end
 
   -- Forgets that a waiter was removed. With `by`, notes that this user has removed it now.
@@ -652,7 +692,7 @@ do
     changed['h:' .. hold.lease] = hold
   end
 
-  -- Notes if the last run has left the lease of an owner. An unlock that has waited for it then takes effect.
+  -- Notes if the last run has left the lease of a script. An unlock that has waited for it then takes effect.
   function note_last_run(hold)
     if hold.entered and (#hold.levels == 0 or #hold.levels == 1 and hold.levels[1].id == hold.lease) then
       hold.attended, hold.entered = false, nil
@@ -826,33 +866,56 @@ do
     return int(own)
   end
 
+  -- Returns the number of levels around a run that enters a hold, and whether it has to wait, as in src/model/turns.rs.
+  local function look_around(hold, terms, shares_turn)
+    local around, depth, has_rival = {}, 0, false
+    for _, id in ipairs(terms.inside or {}) do around[id] = true end
+    local knows_all_around = around[hold.lease] or terms_of(hold.info).ttl_ms
+    for _, level in ipairs(hold.levels) do
+      if level.id == hold.lease or around[level.id] or not (knows_all_around or level.run) then
+        depth = depth + 1
+      elseif not (shares_turn and level.run and level.run.shared) then
+        has_rival = true
+      end
+    end
+    return math.max(depth, 1), has_rival
+  end
+
   local function enter_again(ask)
     local hold, refusal = find(ask.lease), obstacle(ask)
     if refusal then return refusal end
     if not hold or #hold.levels == 0 or hold.revoked then return {'refused', 'lost'} end
     local terms, inner = ask.terms, ask.mode
     if terms.owner and not belongs_to(hold, terms.owner) then return {'refused', 'lost'} end
-    local is_inside = not terms.inside
+    local is_inside = not (terms.inside and terms_of(hold.info).ttl_ms)
     for _, id in ipairs(terms.inside or {}) do is_inside = is_inside or find_level(id) == hold end
     if not is_inside then return {'refused', 'lost'} end
     if contradicts(ask) then return {'refused', 'fence', int(fence)} end
     local contained = hold.mode == 'exclusive' or hold.mode == inner
       or type(hold.mode) == 'table' and type(inner) == 'table'
     if not contained then return {'refused', 'narrower', cjson.encode({mode = hold.mode})} end
-    if #hold.levels > tonumber(ask.max_reentry) then return {'refused', 'too deep', ask.max_reentry} end
+    local is_step = terms.owner and not terms.ttl_ms
+    local run = (is_step or terms.nested) and {info = ask.info, shared = inner == 'shared' and not is_step or nil} or nil
+    local depth, has_rival = #hold.levels, false
+    if run then depth, has_rival = look_around(hold, terms, run.shared) end
+    if depth > tonumber(ask.max_reentry) then return {'refused', 'too deep', ask.max_reentry} end
+    if has_rival then return {'busy', 0, int(now), hold.lease, encode(hold)} end
     refusal = ask.fence and objection(ask)
     if refusal then return refusal end
+    -- An older version may have acquired the lease.
+    if terms.owner then note_owner(terms.owner, hold.fence) end
     local step
-    if terms.owner and not terms.ttl_ms then
+    if is_step then
       step = {fence = next_fence(ask), process = cjson.decode(ask.info).process, build_number = terms.sequence}
       if terms.sequence then hold.sequence_before = fields.sequence end
     end
     apply_terms(ask.lease, ask.terms)
-    hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl), step = step}
+    hold.levels[#hold.levels + 1] = {id = ask.level, ticket = next_ticket(), ['until'] = later(ask.ttl), step = step,
+      run = run}
     if ask.min_hold ~= '0' then
       hold.hold_until = int(math.max(tonumber(hold.hold_until or 0), now + tonumber(ask.min_hold)))
     end
-    if ask.terms.owner and not hold.attended then hold.attended, hold.entered = true, true end
+    if (terms.owner or terms.nested) and not hold.attended then hold.attended, hold.entered = true, true end
     changed['h:' .. hold.lease] = hold
     return granted(hold, ask.level)
   end
@@ -879,6 +942,7 @@ do
     if type(ask.mode) == 'table' then hold.slot = free_slot() end
     hold.sequence_before = ask.terms.sequence and fields.sequence
     apply_terms(ask.lease, ask.terms)
+    if ask.terms.owner and ask.terms.ttl_ms then note_owner(ask.terms.owner, hold.fence) end
     holds[#holds + 1] = hold
     changed['h:' .. ask.lease] = hold
     count('grants')
@@ -1097,7 +1161,7 @@ do
   -- grant, because the key was never held.
   function withdraw(lease)
     local hold, before = find(lease), #noted
-    take_back_sequence(lease)
+    take_back(lease)
     local answer = release(lease, '')
     if answer[1] ~= 'freed' or not hold then return answer end
     local kept = {}
@@ -1134,7 +1198,7 @@ do
   -- Adds a holder without levels, so that the key is not granted for a time. `instead_of` is a level that was granted the
   -- key by mistake.
   function pause(ask)
-    if ask.instead_of then take_back_sequence(ask.instead_of) end
+    if ask.instead_of then take_back(ask.instead_of) end
     local before = #noted
     if ask.instead_of and release(ask.instead_of, '')[1] == 'freed' and #noted > before then
       noted[#noted] = noted[#noted]:sub(1, -2) .. ',"withdrawn":true}'
@@ -1166,6 +1230,7 @@ do
       if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
     end
     local past = 'success secondary_success schedule scheduled_success attempt starts dismissed marks sequence refused interventions'
+      .. ' owners'
     for field in past:gmatch('%S+') do
       fields[field], changed[field], gone[#gone + 1] = nil, nil, field
     end
@@ -1243,6 +1308,8 @@ do
       tally.ended = tonumber(fields.grants or 0)
       set_field('tally', cjson.encode(tally))
     end
+    -- So do its owners.
+    if past.owners and #holds == 0 and fence <= tonumber(past.fence) then set_field('owners', past.owners) end
     -- A later 'forget' outdates the past by this fence.
     if #holds == 0 then fence = math.max(fence, tonumber(past.fence)) end
     return {'restored'}
@@ -1386,7 +1453,7 @@ else
   if op == 'renew' then answer = renew(ARGV[4], ARGV[5]) end
   if op == 'release' then
     if fields.removed then note_removal(ARGV[4]) end
-    if ARGV[5] == '' then take_back_sequence(ARGV[4]) end
+    if ARGV[5] == '' then take_back(ARGV[4]) end
     answer = release(ARGV[4], ARGV[5])
     local is_holder = answer[1] ~= 'unqueued' and answer[1] ~= 'not yours'
     if is_holder and ARGV[6] == '1' and not fields.pauses_seen then changed.pauses_seen = '1' end
@@ -1447,6 +1514,10 @@ if watcher or #fit > 0 then
     -- While there are offers, the waiters behind the watcher also check whether the key is taken.
     answer[3], answer[4] = int(now), (watcher == caller or #fit > 0) and named or ''
     answer[5] = watcher == caller and 1 or 0
+    -- The caller may wait for the keeper of its own script.
+    for _, hold in ipairs(holds) do
+      if hold.info:find('"keeper":', 1, true) then answer[#answer + 1], answer[#answer + 2] = hold.lease, encode(hold) end
+    end
   end
 end
 

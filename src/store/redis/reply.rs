@@ -145,10 +145,7 @@ impl Reply {
             }
             "busy" => {
                 clock = Some(Timestamp::from_micros(self.number(2)?));
-                let texts = (3..self.0.len()).map(|index| self.text(index)).collect::<Result<Vec<_>, _>>()?;
-                let (pairs, _) = texts.as_chunks::<2>();
-                let holders = pairs.iter().map(|pair| parse_holder(pair[0], pair[1])).collect::<Result<_, _>>()?;
-                AcquireResult::Busy(holders, self.count(1)?)
+                AcquireResult::Busy(self.holders(3)?, self.count(1)?)
             }
             "refused" => AcquireResult::Refused(match self.text(1)? {
                 "lost" => Refusal::Lost,
@@ -167,16 +164,23 @@ impl Reply {
         Ok(AcquireReply { answer, clock, queued: None })
     }
 
+    /// Returns the holders from the index `first` to the end of the reply. Each has its lease and its JSON.
+    fn holders(&self, first: usize) -> Result<Vec<Holder>, RequestError> {
+        (first..self.0.len()).step_by(2).map(|index| parse_holder(self.text(index)?, self.text(index + 1)?)).collect()
+    }
+
     /// Completes the `result` of this reply to `acquire` with the values that follow it.
     pub(super) fn explain(&self, result: AcquireResult) -> Result<Decision, RequestError> {
         let slot = match result {
             AcquireResult::Granted(_) => u32::try_from(self.number(5)?).ok().filter(|slot| *slot > 0),
+            AcquireResult::Queued(_) => return Ok(Decision::Queued(Some(self.holders(5)?))),
             _ => None,
         };
         let superseded = |state| self.number(3).map(|number| Some(Obstacle::Superseded(number, state)));
         let obstacle = match self.text(2).unwrap_or_default() {
             "removed" => Some(Obstacle::Removed(serde_json::from_str(self.text(3)?).map_err(|_| invalid_record())?)),
             "owned" => Some(Obstacle::Owned(Box::new(parse_holder(self.text(3)?, self.text(4)?)?))),
+            "ended" => Some(Obstacle::Ended),
             "newer waits" => superseded(BuildState::Waits)?,
             "newer holds" => superseded(BuildState::Holds)?,
             "newer has held" => superseded(BuildState::HasHeld)?,
@@ -288,6 +292,7 @@ impl Reply {
             "forgotten": as_sent("forgotten").transpose()?,
             "secondary_success": fields.get("secondary_success").map(|time| parse_number(time)).transpose()?,
             "sequence": fields.get("sequence").map(|number| parse_number(number)).transpose()?,
+            "owners": list("owners")?,
             "removed": list("removed")?,
             "refused": list("refused")?,
             "interventions": interventions,

@@ -98,6 +98,7 @@ fn with_time_limits(step: Step) -> Step {
         Step::Acquire(process, params) => Step::Acquire(process, limit(params)),
         Step::Reenter(index, params) => Step::Reenter(index, limit(params)),
         Step::Enter(index, params) => Step::Enter(index, limit(params)),
+        Step::Nest(index, parent, params) => Step::Nest(index, parent, limit(params)),
         step => step,
     }
 }

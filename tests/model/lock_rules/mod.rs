@@ -72,6 +72,8 @@ pub(crate) enum Step {
     Reenter(Index, RequestParams),
     /// A run enters one of the current leases in the name of its owner.
     Enter(Index, RequestParams),
+    /// A run enters one of the current leases, nested in one of its levels or in a run of a version that names none.
+    Nest(Index, Option<Index>, RequestParams),
     Renew(Target, Duration),
     Release(Target),
     /// A user unlocks the leases of these processes, with or without force.
@@ -136,6 +138,13 @@ impl Simulation {
                 let holder = select(&self.record.holders, *index)?;
                 let terms = Terms { owner: Some(Terms::of(&holder.info).owner?), ..params.terms.clone() };
                 self.reenter(*index, &RequestParams { mode: holder.mode, max_reentry: 1, terms, ..params.clone() })
+            }
+            Step::Nest(index, parent, params) => {
+                let holder = select(&self.record.holders, *index)?;
+                let parent = parent.and_then(|parent| select(&holder.levels, parent));
+                let inside = parent.map_or_default(|parent| [terms::around(parent), vec![parent.id]].concat());
+                let terms = Terms { inside: Some(inside), ..Terms::default() };
+                self.reenter(*index, &RequestParams { attended: true, terms, ..params.clone() })
             }
             Step::Renew(target, ttl) => {
                 let level = self.level(target)?;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Fence, Holder, LevelId, LevelState, Mode, OwnerInfo, Record, Refusal, WaitMode,
-    Waiter,
+    AcquireRequest, AcquireResult, Fence, Holder, Level, LevelId, LevelState, Mode, OwnerInfo, Record, Refusal,
+    WaitMode, Waiter,
 };
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -37,6 +37,13 @@ pub(crate) struct Terms {
     pub(crate) replace: bool,
     /// Whether a keeper holds the lease, as after `dlock acquire --while`.
     pub(crate) keeper: bool,
+    /// The levels around a nested run.
+    pub(crate) inside: Option<Vec<LevelId>>,
+}
+
+/// Returns the levels around the run that has entered with this level.
+pub(super) fn around(level: &Level) -> Vec<LevelId> {
+    serde_json::from_value(json!(level)["run"]["info"]["terms"]["inside"].clone()).unwrap_or_default()
 }
 
 impl Terms {
@@ -51,6 +58,8 @@ impl Terms {
             ignore_pause: terms["ignore_pause"] == true,
             replace: terms["replace"] == true,
             keeper: info.unknown.contains_key("keeper"),
+            inside: (terms["nested"] == true)
+                .then(|| serde_json::from_value(terms["inside"].clone()).unwrap_or_default()),
         }
     }
 
@@ -64,6 +73,8 @@ impl Terms {
             ("first", self.first.then_some(json!(true))),
             ("ignore_pause", self.ignore_pause.then_some(json!(true))),
             ("replace", self.replace.then_some(json!(true))),
+            ("nested", self.inside.as_ref().map(|_| json!(true))),
+            ("inside", self.inside.as_ref().filter(|levels| !levels.is_empty()).map(|levels| json!(levels))),
         ];
         info.unknown.extend(self.keeper.then(|| ("keeper".into(), json!(true))));
         if fields.iter().any(|(_, value)| value.is_some()) {
@@ -90,6 +101,7 @@ pub(crate) fn terms() -> impl Strategy<Value = Terms> {
                 ignore_pause,
                 replace,
                 keeper: false,
+                inside: None,
             }
         })
 }
@@ -119,7 +131,9 @@ pub(crate) fn step() -> BoxedStrategy<Step> {
         RequestParams { patience: WaitMode::None, if_fence: None, attended: true, terms, ..params }
     });
     let new = prop_oneof![3 => params().boxed(), 2 => of_keeper.boxed(), 1 => of_pool.boxed()];
+    let nested = (any::<Index>(), proptest::option::weighted(0.9, any::<Index>()), super::params());
     prop_oneof![
+        8 => nested.prop_map(|(index, parent, params)| Step::Nest(index, parent, params)).boxed(),
         28 => usual.boxed(),
         16 => (0..PROCESSES, new).prop_map(|(process, params)| Step::Acquire(process, params)).boxed(),
         5 => (any::<Index>(), params()).prop_map(|(index, params)| Step::Enter(index, params)).boxed(),
@@ -144,6 +158,8 @@ const RULES: &[(&str, rules::Rule)] = rules::rules![
     a_waiter_only_leaves_for_a_reason,
     a_removed_waiter_stays_out_until_it_releases,
     a_run_only_enters_a_lease_that_belongs_to_its_owner,
+    only_shared_runs_or_a_chain_of_runs_are_inside_together,
+    an_owner_is_known_from_its_grant_on,
     only_force_ends_a_lease_with_a_run_inside,
     only_force_takes_a_lease_from_its_keeper,
     a_request_that_does_not_wait_blocks_nothing,
@@ -275,7 +291,38 @@ fn a_request_is_refused_exactly_if_it_is_superseded_removed_or_owned(t: &Transit
     let removed = stored(&t.before, "removed");
     let is_removed = removed.as_array().into_iter().flatten().any(|removal| removal["lease"] == json!(request.lease));
     let is_owned = leases(&t.current).any(|holder| belongs_to(holder, terms.owner.as_ref()));
-    (*result == AcquireResult::Refused(Refusal::Lost)) == (is_superseded || is_removed || is_owned)
+    let has_ended = !terms.is_for_owner && is_known(&t.before, terms.owner.as_ref());
+    (*result == AcquireResult::Refused(Refusal::Lost)) == (is_superseded || is_removed || is_owned || has_ended)
+}
+
+/// Returns whether the record lists an owner that has acquired the key.
+fn is_known(record: &Record, owner: Option<&String>) -> bool {
+    let owners = stored(record, "owners");
+    owners.as_array().into_iter().flatten().any(|known| known["name"] == json!(owner))
+}
+
+fn an_owner_is_known_from_its_grant_on(t: &Transition) -> bool {
+    OWNERS.map(String::from).iter().all(|owner| {
+        let (was, is) = (is_known(&t.before, Some(owner)), is_known(&t.after, Some(owner)));
+        let acquires = grant(t).is_some_and(|(_, terms)| terms.is_for_owner && terms.owner.as_ref() == Some(owner));
+        match t.operation {
+            Operation::Forget(_, true) => !is,
+            Operation::Withdraw(..) | Operation::Pause(_, Some(_)) => was || !is,
+            _ => is == (was || acquires),
+        }
+    })
+}
+
+fn only_shared_runs_or_a_chain_of_runs_are_inside_together(t: &Transition) -> bool {
+    leases(&t.after).all(|holder| {
+        let runs: Vec<&Level> = holder.levels.iter().filter(|level| json!(level)["run"].is_object()).collect();
+        let is_shared = |level: &Level| json!(level)["run"]["shared"] == true;
+        runs.iter().enumerate().all(|(at, later)| {
+            runs[..at]
+                .iter()
+                .all(|earlier| around(later).contains(&earlier.id) || is_shared(earlier) && is_shared(later))
+        })
+    })
 }
 
 fn a_waiter_only_leaves_for_a_reason(t: &Transition) -> bool {

@@ -18,6 +18,8 @@ struct Lease {
     /// The client that was granted the lease. It may have ended.
     outermost: Client,
     levels: Vec<Client>,
+    /// The nested runs that have entered with `--shared`.
+    readers: Vec<Client>,
     min_hold: bool,
     owner: Option<Name>,
     sequence: Option<u64>,
@@ -57,6 +59,8 @@ pub(super) struct Reference {
     starts: BTreeMap<Name, u32>,
     /// The highest build number that has got each key.
     sequences: BTreeMap<Name, u64>,
+    /// The keys and the owners that have acquired them.
+    owners: BTreeSet<(Name, Name)>,
     expected: Vec<Expected>,
 }
 
@@ -140,6 +144,7 @@ impl Reference {
                 self.scheduled.remove(key);
                 self.starts.remove(key);
                 self.sequences.remove(key);
+                self.owners.retain(|(other, _)| *other != key);
                 self.expected.push(Expected::Forgets);
             }
             Step::Wait(key) => {
@@ -170,8 +175,9 @@ impl Reference {
             Some(_) => !self.free_keys(&run).is_empty(),
             None => options.keys().into_iter().all(|key| self.admits(key, options.request, &run.ancestors)),
         };
+        let is_lost = self.has_lost_lease(&run);
         // The first request for an unused key holds it until it has found its pauses. A waiter would do that during later steps.
-        if waits && !is_free && options.or.is_some() {
+        if waits && !is_free && !is_lost && options.or.is_some() {
             self.expected.push(Expected::FindsNoKey);
         }
         self.expected.push(Expected::Launch { client, parent: run.ancestors.last().copied(), waits });
@@ -179,6 +185,8 @@ impl Reference {
             self.expected.push(Expected::Exits(client, Exit::Code(USAGE)));
         } else if let Some(exit) = self.left_out(options) {
             self.expected.push(Expected::Exits(client, exit));
+        } else if is_lost {
+            self.expected.push(Expected::Exits(client, Exit::Code(LOST)));
         } else if is_free {
             self.start(run);
             if let Some(ending) = ending {
@@ -191,12 +199,28 @@ impl Reference {
         }
     }
 
+    /// Returns whether the owner of a run has lost a lease on one of its keys, and the run has no other lease to enter.
+    fn has_lost_lease(&self, OpenRun { options, ancestors, .. }: &OpenRun) -> bool {
+        let requests =
+            || options.or.into_iter().chain([options.request.key]).map(|key| Request { key, ..options.request });
+        let has_lease =
+            |request: Request| self.owned(request).or_else(|| self.enclosing(request.key, ancestors)).is_some();
+        requests().any(|request| self.has_ended(request)) && !requests().any(has_lease)
+    }
+
+    /// Returns whether the owner of a request has acquired the key, and no longer has that lease.
+    fn has_ended(&self, request: Request) -> bool {
+        request.terms.owner.is_some_and(|owner| self.owners.contains(&(request.key, owner)))
+            && self.owned(request).is_none()
+    }
+
     /// Returns the keys that a run with `--or` could get now, the preferred one first. Other runs have none.
     fn free_keys(&self, OpenRun { options, ancestors, .. }: &OpenRun) -> Vec<Name> {
         let (request, is_inherited) = (options.request, |key| self.enclosing(key, ancestors).is_some());
         let is_passed_over = |key| !is_inherited(key) && !request.terms.ignore_pause && !self.pauses_of(key).is_empty();
         let mut keys: Vec<Name> = options.or.into_iter().flat_map(|or| [request.key, or]).collect();
         keys.retain(|key| self.admits(key, request, ancestors) && !is_passed_over(key));
+        keys.retain(|key| is_inherited(key) || !self.has_ended(Request { key, ..request }));
         keys.sort_by_key(|key| (!is_inherited(key), self.owned(Request { key, ..request }).is_none()));
         keys
     }
@@ -242,6 +266,9 @@ impl Reference {
         let Some(index) = self.waiter() else { return };
         let run = self.runs.remove(index);
         let (client, options) = (run.client, run.options);
+        if self.has_lost_lease(&run) {
+            return self.expected.push(Expected::Exits(client, Exit::Code(LOST)));
+        }
         if options.or.is_some() {
             return if self.free_keys(&run).is_empty() { self.runs.insert(index, run) } else { self.start(run) };
         }
@@ -280,13 +307,13 @@ impl Reference {
             return self.expected.push(Expected::Acquire { client, code, same_as: None });
         }
         let owned = self.owned(request).map(|index| self.leases[index].outermost);
-        let is_granted = if owned.is_some() {
+        let is_granted = match self.owned(request) {
             // Unlike a run, it does not wait for the run that is inside.
-            self.admits(request.key, request, owned.as_slice())
-        } else {
-            self.admits(request.key, request, &[])
+            Some(index) => request.if_fence != Some(IfFence::Wrong) && self.may_enter(index, request),
+            None => self.admits(request.key, request, &[]),
         };
         if is_granted {
+            self.owners.extend(request.terms.owner.map(|owner| (request.key, owner)));
             self.scripts.push(client);
             self.processes.extend(has_keeper.then_some(client));
             self.grant(client, request, &[]);
@@ -317,6 +344,9 @@ impl Reference {
     fn replace(&mut self, request: Request) {
         let (client, Request { key, terms, .. }) = (self.new_client(), request);
         self.expected.push(Expected::Launch { client, parent: None, waits: true });
+        if self.has_ended(request) {
+            return self.expected.push(Expected::Exits(client, Exit::Code(LOST)));
+        }
         if self.is_refused(request) {
             return self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
         }
@@ -389,7 +419,11 @@ impl Reference {
         }
         let request = Request { key, ..request };
         if let Some(index) = self.enclosing(key, ancestors) {
-            return self.may_enter(index, request);
+            let lease = &self.leases[index];
+            let is_around = |level: &Client| *level == lease.outermost || ancestors.contains(level);
+            let shares = |level: &Client| request.mode == Mode::Shared && lease.readers.contains(level);
+            return self.may_enter(index, request)
+                && lease.levels.iter().all(|level| is_around(level) || shares(level));
         }
         if let Some(index) = self.owned(request) {
             return self.may_enter(index, request) && self.leases[index].levels.len() == 1;
@@ -458,6 +492,8 @@ impl Reference {
         if let Some(index) = self.enclosing(key, ancestors).or_else(|| self.owned(request)) {
             if self.enclosing(key, ancestors).is_none() {
                 self.leases[index].steps.extend(terms.sequence.map(|number| (client, number)));
+            } else if mode == Mode::Shared {
+                self.leases[index].readers.push(client);
             }
             self.leases[index].levels.push(client);
             self.leases[index].min_hold |= min_hold;
@@ -468,6 +504,7 @@ impl Reference {
                 mode,
                 outermost: client,
                 levels: vec![client],
+                readers: Vec::new(),
                 min_hold,
                 owner,
                 sequence: terms.sequence,

@@ -350,6 +350,8 @@ fn request(abilities: Abilities) -> impl Strategy<Value = Request> {
     let mode = prop_oneof![5 => Just(Mode::Exclusive), 1 => Just(Mode::Shared), 1 => Just(Mode::Slots)];
     let if_fence = maybe(0.1, select(&[IfFence::Current, IfFence::Current, IfFence::Wrong][..]));
     (key(), mode, chance(0.12), if_fence, terms(abilities)).prop_map(move |(key, mode, min_hold, if_fence, terms)| {
+        // A quorum compares the fence before it looks at the owner, and other stores afterwards.
+        let if_fence = if_fence.filter(|fence| *fence == IfFence::Current || terms.owner.is_none());
         Request {
             key,
             mode: if abilities.shares_keys { mode } else { Mode::Exclusive },

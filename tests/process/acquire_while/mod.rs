@@ -1,6 +1,7 @@
 //! `dlock acquire --while`: a lease that lasts as long as a process.
 
 mod commands;
+mod own_runs;
 mod strangers;
 
 use std::fs;

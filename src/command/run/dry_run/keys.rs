@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use crate::command::lease::own_script::OwnScript;
+use crate::command::lease::turn::Turn;
 use crate::command::lease::{acquire, obstacle};
 use crate::command::run::Plan;
 use crate::command::run::requests::Requests;
 use crate::command::view::messages;
 use crate::exit::ExitError;
-use crate::model::{AcquireRequest, Decision, Key, Obstacle, Record};
+use crate::holder::wait::TakenKey;
+use crate::model::{AcquireRequest, Decision, Key, Obstacle, Record, Refusal};
 use crate::store::Store;
 
 /// What the store would answer, from the best to the worst.
@@ -46,6 +49,14 @@ impl Outlook {
 
 /// Returns the best outlook among the keys of a pool, and otherwise the worst.
 pub(super) fn outlook(plan: &Plan, store: &dyn Store, records: &[Record]) -> Result<Outlook, ExitError> {
+    let terms = &plan.options.request.details.terms;
+    // A pool offers no other key to an owner that has lost its lease.
+    if plan.enclosing_leases(store).is_empty()
+        && !records.iter().any(|record| record.is_held_for(terms))
+        && let Some(ended) = records.iter().find(|record| record.has_ended_for(terms))
+    {
+        return of_key(plan, store, ended);
+    }
     let all: Vec<Outlook> = records.iter().map(|record| of_key(plan, store, record)).collect::<Result<_, _>>()?;
     let order = |outlook: &Outlook| if plan.pool.is_some() { outlook.rank() } else { -outlook.rank() };
     Ok(all.into_iter().min_by_key(order).expect("a run has a key"))
@@ -58,18 +69,25 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
     let job_option = plan.job_option().filter(|_| record.key == plan.options.request.key);
     let decision = match record.foresee(&request) {
         // A run enters the lease of its owner as soon as no other run is inside.
-        Decision::Obstructed(Obstacle::Owned(holder)) if job_option.is_none() => match holder.levels.len() {
-            1 => record.foresee(&AcquireRequest { lease: holder.lease, max_reentry: 1, ..request }),
-            _ => Decision::Busy(vec![*holder], 0),
-        },
+        Decision::Obstructed(Obstacle::Owned(holder)) if job_option.is_none() => {
+            record.foresee(&AcquireRequest { lease: holder.lease, max_reentry: 1, ..request.clone() })
+        }
+        Decision::Obstructed(Obstacle::Ended) => Decision::Refused(Refusal::Lost),
         decision => decision,
     };
     Ok(match decision {
         Decision::Granted(..) => Outlook::Free(record.key.clone()),
-        Decision::Queued => unreachable!("the request does not wait"),
+        Decision::Queued(_) => unreachable!("the request does not wait"),
         Decision::Busy(mut holders, waiting) => {
             holders.retain(|holder| holder.pause.is_none() || !options.details.terms.ignore_pause);
-            Outlook::Taken(messages::taken(&record.key, &holders, waiting, store.now()))
+            let taken = TakenKey { holders, ..TakenKey::of(record, store.now()) };
+            let description = messages::taken(&record.key, &taken.holders, waiting, taken.now);
+            match (Turn::find(&record.key, &taken.holders, &request), OwnScript::of_run(&taken, &options)) {
+                (Some(turn), _) => Outlook::Taken(turn.refusal("")),
+                (_, Some(script)) if script.shared_lease().is_some() => Outlook::Free(record.key.clone()),
+                (_, Some(script)) => Outlook::Taken(description + &script.refusal()),
+                _ => Outlook::Taken(description + &acquire::other_slots(options.mode, &taken.holders)),
+            }
         }
         Decision::Refused(refusal) => Outlook::Refused(acquire::describe_refusal(&options, refusal)),
         Decision::Obstructed(obstacle) => match obstacle::skip(&obstacle, &options) {

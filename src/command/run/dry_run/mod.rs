@@ -16,7 +16,7 @@ use crate::command::{open, print, report_error, retry};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{Check, Memory, Rule, Stage, Verdict};
-use crate::model::{Key, Record, Timestamp};
+use crate::model::{Record, Timestamp};
 use crate::output;
 use crate::store::{FileBackend, OpenMode, Store};
 
@@ -60,11 +60,7 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
     }
     plan.resolve_nesting_for_dry_run(store)?;
     acquire::check_mode(&plan.options.request, store)?;
-    let keys: Vec<Key> = match &plan.pool {
-        Some(pool) => pool.keys.clone(),
-        None => plan.options.keys().into_iter().cloned().collect(),
-    };
-    let filter = KeyFilter::Named(keys);
+    let filter = KeyFilter::Named(plan.keys());
     let records = retry(&plan.settings, store, || filter.read(store)?.complete())?;
     let main =
         records.iter().find(|record| record.key == plan.options.request.key).expect("each named key has a record");

@@ -47,6 +47,7 @@ pub(super) fn merge(nodes: usize, seen: Vec<Option<Record>>) -> Option<Record> {
     let last = |events: &Vec<Event>| events.last().map(|event| event.at);
     merged.interventions =
         records.iter().map(|record| record.interventions.clone()).max_by_key(last).unwrap_or_default();
+    merged.merge_owners(&records);
     merged.keep_latest_refusals(&records);
     let counters = records.iter().map(|record| &record.counters);
     merged.counters.grants = counters.clone().map(|counters| counters.grants).max().unwrap_or_default();

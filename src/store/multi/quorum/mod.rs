@@ -158,7 +158,7 @@ impl Quorum {
         Some(merged)
     }
 
-    /// Re-enters a lease on all nodes that have it.
+    /// Re-enters a lease on all nodes that have it, for a request that starts no command.
     fn reenter(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
         let until = BootInstant::now().after(within);
         let (key, request) = (key.clone(), ask.clone());
@@ -172,8 +172,6 @@ impl Quorum {
                 Err(error) => errors.push((index, error)),
             }
             if grants.len() == self.majority() {
-                // A node that has lost the enclosing run gives the lower fencing token of its lease.
-                grants.sort_by_key(|grant| std::cmp::Reverse(grant.fence));
                 return Ok(AcquireResult::Granted(grants[0]));
             }
         }
@@ -238,8 +236,8 @@ impl Store for Quorum {
         if terms.sequence.is_some() {
             self.state().builds.insert(ask.level, terms.clone());
         }
-        // A run that enters the lease of its owner excludes others, and gets a fencing token, like the holder of a lease.
-        let is_exclusive = ask.level == ask.lease || terms.is_step();
+        // A run inside a lease excludes other runs, like the holder of a lease.
+        let is_exclusive = ask.level == ask.lease || terms.is_inner_run();
         if is_exclusive { self.propose(key, ask, within) } else { self.reenter(key, ask, within) }
     }
 

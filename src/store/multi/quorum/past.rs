@@ -1,4 +1,4 @@
-//! Keeps the past of a key on all nodes: its successes, its schedule, its attempts, its month and its build number.
+//! Keeps the past of a key on all nodes: its successes, its schedule, its attempts, its month, its owners and its build number.
 //!
 //! Like a pause, the past has no heartbeat that would bring it to a new node. So each client that reads a record completes
 //! the nodes that lack a part of it.
@@ -142,6 +142,13 @@ fn lacks(own: &Record, past: &Record) -> bool {
         || dismissed(own) < dismissed(past)
         || own.sequence < past.sequence
         || lacks_start_of_month(own, past)
+        || lacks_last_owner(own, past)
+}
+
+/// Returns whether the node can take the owners of the others now, because it has missed the last one.
+fn lacks_last_owner(own: &Record, past: &Record) -> bool {
+    let last = |record: &Record| record.owners.iter().map(|owner| owner.fence).max();
+    own.holders.is_empty() && past.holders.is_empty() && last(own) < last(past)
 }
 
 /// Returns whether the node can take the tally of the others now, because it has missed its start or a `dlock forget`.

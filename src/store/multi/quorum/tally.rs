@@ -121,7 +121,8 @@ impl Tally {
         let enough = majority(self.nodes);
         let counted: Vec<Grant> =
             self.agreed().filter(|(_, vote, _)| self.is_trusted(vote)).map(|(.., grant)| grant).collect();
-        if let Some(grant) = counted.first().filter(|_| counted.len() >= enough) {
+        // A node that has lost the step around a nested run gives the lower fencing token of its lease.
+        if let Some(grant) = counted.iter().rev().max_by_key(|grant| grant.fence).filter(|_| counted.len() >= enough) {
             let certain = self.agreed().filter(|(_, vote, _)| vote.tenure.is_beyond_doubt()).count();
             // A slow node may know of a lease that lives longer than any that the others know of.
             let may_be_paused = self.agreed().any(|(.., grant)| grant.may_be_paused);
@@ -164,6 +165,8 @@ impl Tally {
             }
         }
         positions.sort_unstable();
+        // A node that has lost its data refuses each re-entry as lost. Any other refusal tells more.
+        refusals.sort_by_key(|refusal| *refusal == Refusal::Lost);
         if let Some(refusal) = refusals.first().filter(|_| self.excludes_majority(refusals.len())) {
             return VoteDecision::Refused(*refusal);
         }

@@ -1,0 +1,109 @@
+//! Recognises the lease that the script around this process has acquired.
+//!
+//! A run enters it only if the script has named it, or if both are shared. Any other run may be a background job that is meant
+//! to start after the script.
+
+use crate::codes::log_error;
+use crate::config::RequestOptions;
+use crate::holder::wait::TakenKey;
+use crate::keeper::kept;
+use crate::model::{Holder, Key, LeaseId, Mode, Terms};
+use crate::store::{Store, StoreError};
+
+/// Returns the key among `keys` that a script holds with this `lease`, if a run with these terms enters it.
+pub(in crate::command) fn key_of(
+    store: &dyn Store,
+    keys: &[Key],
+    lease: LeaseId,
+    terms: &Terms,
+) -> Result<Option<Key>, StoreError> {
+    // The steps of an owner pass its id on to the daemons that they start, and a run of that owner enters as a step.
+    let is_open = |holder: &Holder| match &holder.terms().owner {
+        Some(owner) => holder.has_keeper() && terms.owner.as_ref() != Some(owner),
+        None => !holder.is_of_run(),
+    };
+    for key in keys {
+        let record = store.inspect_head(key)?;
+        if let Some(holder) = record.as_ref().and_then(|record| record.hold(lease)) {
+            return Ok((holder.has_first_level() && !holder.revoked && is_open(holder)).then(|| key.clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// The lease that a keeper holds for this process or for one of its ancestors.
+pub(in crate::command) struct OwnScript<'a> {
+    key: &'a Key,
+    holder: &'a Holder,
+    /// The mode of the request.
+    mode: Mode,
+    /// Whether the request is that of a run. `dlock acquire` enters no lease of a script.
+    is_run: bool,
+}
+
+impl<'a> OwnScript<'a> {
+    /// Finds that lease among the holders that keep a run with these options out.
+    pub(in crate::command) fn of_run(taken: &'a TakenKey, options: &RequestOptions) -> Option<Self> {
+        let owner = options.details.terms.owner.as_deref();
+        // A run of the same owner only waits for another step, and a nested run for another nested run.
+        let is_joined =
+            |holder: &Holder| options.details.terms.nested || owner.is_some_and(|owner| holder.belongs_to(owner));
+        let mut own = Self::leases(taken).filter(|holder| !is_joined(holder));
+        Some(Self { key: &taken.key, holder: own.next()?, mode: options.mode, is_run: true })
+    }
+
+    /// Finds that lease among the holders that keep `dlock acquire` out.
+    pub(in crate::command) fn of_acquire(taken: &'a TakenKey, options: &RequestOptions) -> Option<Self> {
+        Some(Self { key: &taken.key, holder: Self::leases(taken).next()?, mode: options.mode, is_run: false })
+    }
+
+    fn leases(taken: &TakenKey) -> impl Iterator<Item = &Holder> {
+        taken
+            .holders
+            .iter()
+            .filter(|holder| holder.has_keeper() && holder.has_first_level() && !kept::is_for_stranger(holder))
+    }
+
+    /// Returns the lease if the request is that of a shared run, and the lease is shared, too.
+    pub(in crate::command) fn shared_lease(&self) -> Option<LeaseId> {
+        let is_shared = self.holder.mode == Mode::Shared && self.mode == Mode::Shared;
+        (is_shared && !self.holder.revoked && self.is_run).then_some(self.holder.lease)
+    }
+
+    /// Returns whether the script has become this process, so that the lease lasts as long as a wait.
+    fn is_this_process(&self) -> bool {
+        self.holder.info.pid == std::process::id()
+    }
+
+    /// Tells the user that the request waits for its own script. Returns `false`, and says nothing, if it should not wait.
+    pub(in crate::command) fn announce_wait(&self) -> bool {
+        if self.shared_lease().is_some() || self.is_this_process() {
+            return false;
+        }
+        let (key, pid) = (self.key, self.holder.info.pid);
+        log_error!(
+            Waiting,
+            "'{key}' is held by the script around this dlock (pid {pid}); waiting until that script releases it{}",
+            self.way_in()
+        );
+        true
+    }
+
+    /// Returns the end of the message of a request that has given up.
+    pub(in crate::command) fn refusal(&self) -> String {
+        format!("; pid {} is the script around this dlock{}", self.holder.info.pid, self.way_in())
+    }
+
+    /// Returns how to enter the lease, as the end of a message.
+    fn way_in(&self) -> String {
+        if !self.is_run {
+            return "; a script cannot acquire a key twice, but 'dlock run' can enter its lease".into();
+        }
+        let mode = match self.holder.mode {
+            mode if mode.contains(self.mode) => String::new(),
+            Mode::Slots(size) => format!(", and give this run '--slots {size}'"),
+            _ => return "; to run inside its lease, give this run '--shared'".into(),
+        };
+        format!("; to run inside its lease, export the id that 'dlock acquire' has printed as DLOCK_LEASE{mode}")
+    }
+}

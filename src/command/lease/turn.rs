@@ -1,0 +1,102 @@
+//! Tells the user why a nested run waits for another run inside the same lease.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+use crate::codes::{log_info, log_warn};
+use crate::holder::WaitProgress;
+use crate::holder::wait::TakenKey;
+use crate::model::{AcquireRequest, Holder, Key, Mode, Request};
+use crate::os::enclosing_runs::enclosing_runs;
+use crate::signal;
+use crate::store::Store;
+
+/// How long a run waits for its turn before it says so. Most turns are shorter.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+
+/// How soon the record is read again if it has shown no other run.
+const NOTICE_RETRY: Duration = Duration::from_millis(500);
+
+/// The end of the message of a run that waits for a run around itself.
+const LOST_LEVEL: &str = "; that run waits for this command: pass on its DLOCK_HELD to enter the lock again";
+
+/// The turn of another run, for whose end a nested run has to wait.
+pub(in crate::command) struct Turn {
+    /// Who has the key, as the start of a sentence.
+    description: String,
+    mode: Mode,
+    /// Whether that run is around this process and ends only after it.
+    is_endless: bool,
+}
+
+impl Turn {
+    /// Returns the turn that keeps a re-entry out of its lease. Returns `None` if there is none, or for a request for a new lease.
+    pub(in crate::command) fn find(key: &Key, holders: &[Holder], request: &AcquireRequest) -> Option<Self> {
+        let holder = holders.iter().find(|holder| holder.lease == request.lease && request.level != request.lease)?;
+        let request = Request::of(request);
+        let info = holder.rivals(&request).next()?.run.as_ref().map(|run| &run.info);
+        let mut description = format!("'{key}' is in use by another run inside the same lease");
+        let mut is_endless = false;
+        if let Some(info) = info {
+            let program = info.program.as_ref().map_or_default(|program| format!("'{program}' of "));
+            description = format!("{description}, {program}{}", info.with_note());
+            let mut around = enclosing_runs().into_iter().filter(|run| !run.may_end_first());
+            is_endless = around.any(|run| info.process.as_ref().is_some_and(|process| run.dlock.is_named_by(process)));
+        }
+        Some(Self { description, mode: holder.mode, is_endless })
+    }
+
+    /// Returns the message of a run that does not get its turn. `gave_up` says for how long it has waited.
+    pub(in crate::command) fn refusal(&self, gave_up: &str) -> String {
+        format!("{}{}", self.description, if self.is_endless { LOST_LEVEL } else { gave_up })
+    }
+
+    fn announce(&self, store: &dyn Store) {
+        let remedy = if store.capabilities().allow(Mode::Shared) && self.mode.contains(Mode::Shared) {
+            "give both '--shared'"
+        } else {
+            "put both commands into one run, since this lease allows no '--shared'"
+        };
+        log_warn!(Waiting, "{}; waiting for it. If both must run at once, as in a pipe, {remedy}", self.description);
+    }
+}
+
+/// Starts the wait of a re-entry, and names the other run if the wait lasts. Returns `None` if the wait would never end.
+pub(in crate::command) fn start_wait(
+    store: &Arc<dyn Store>,
+    taken: &TakenKey,
+    request: &AcquireRequest,
+) -> Option<Box<dyn WaitProgress>> {
+    if Turn::find(&taken.key, &taken.holders, request).is_some_and(|turn| turn.is_endless) {
+        return None;
+    }
+    let (store, key, request) = (Arc::clone(store), taken.key.clone(), request.clone());
+    let (stop, stopped) = mpsc::channel();
+    let announce = move || {
+        let still_waiting = |span| stopped.recv_timeout(span) == Err(RecvTimeoutError::Timeout);
+        let mut delay = NOTICE_DELAY;
+        while still_waiting(std::mem::replace(&mut delay, NOTICE_RETRY)) {
+            // The turn may have passed to a further run. The wait itself reports the errors of the store.
+            let Ok(Some(record)) = store.inspect_head(&key) else { continue };
+            if let Some(turn) = Turn::find(&key, &record.holders, &request).filter(|_| still_waiting(Duration::ZERO)) {
+                return turn.announce(&*store);
+            }
+        }
+    };
+    if let Err(error) = signal::spawn("waiting", announce) {
+        log_info!(Waiting, "waiting for another run inside the lease on '{}'; cannot name it: {error}", taken.key);
+    }
+    Some(Box::new(PendingNotice { _stop: stop }))
+}
+
+/// A message that is not printed any more once this is dropped.
+struct PendingNotice {
+    _stop: mpsc::Sender<()>,
+}
+
+impl WaitProgress for PendingNotice {
+    fn hear(&mut self, _: Signal) {}
+}

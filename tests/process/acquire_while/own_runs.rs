@@ -1,0 +1,78 @@
+//! The runs that a script starts while it holds their key.
+
+use super::{ACQUIRE, script};
+use crate::support::Store;
+use crate::support::journal::Journal;
+
+/// Takes the key `k` for the shell that runs this line, and passes its id to no command.
+const ACQUIRE_PRIVATELY: &str = "lease=$(\"$DLOCK\" acquire k --while $$) || exit";
+
+const OWN_SCRIPT: &str = "the script around this dlock";
+
+#[test(quick(file, redis), ci(each_kind, quorum), crowd)]
+fn runs_take_turns_inside_the_lease_that_the_variable_names(store: &Store) {
+    let journal = Journal::new(store);
+    let body = journal.visit("$DLOCK_LEASE", "sleep 0.02");
+    std::fs::write(store.path("visit"), body.replace("'leave $DLOCK_LEASE'", "\"leave $DLOCK_LEASE\""))
+        .expect("a file");
+    let lines = format!(
+        r#"{ACQUIRE}; echo ready; echo $DLOCK_LEASE
+        for keys in k 'a --also k' 'k --replace'; do "$DLOCK" run -q $keys -- "$DLOCK" run k -- sh visit & done; wait"#
+    );
+    let done = script(store, &lines).finish();
+    assert_eq!((done.status.code(), &*done.stderr), (Some(0), ""));
+    assert_rule_eq!((journal.entered(), journal.most_at_once()), (vec![done.stdout.trim().to_owned(); 3], 1));
+}
+
+#[test(quick(file, redis), ci(each_kind, quorum))]
+fn any_other_run_says_at_once_that_its_script_holds_the_key(store: &Store) {
+    let mut waiting =
+        script(store, &format!(r#"{ACQUIRE_PRIVATELY}; echo ready; "$DLOCK" run -q k -- echo in & read -r"#));
+    waiting.await_message("as DLOCK_LEASE");
+    waiting.write_line("");
+    assert_eq!(waiting.finish().stdout, "in\n");
+    // After `exec`, the script cannot end first.
+    for run in [r#"("$DLOCK" run -n -q k -- echo in; exit); exit"#, r#"exec "$DLOCK" run k -- echo in"#] {
+        let lines = format!("{ACQUIRE_PRIVATELY}; echo ready; {run}");
+        script(store, &lines).finish().says(75, &[OWN_SCRIPT, "DLOCK_LEASE"]);
+    }
+}
+
+#[test(quick(file, redis), all(each_kind))]
+fn a_shared_run_enters_the_shared_lease_of_its_script_ahead_of_a_writer(store: &Store) {
+    let lines = r#""$DLOCK" acquire -s k --while $$ >/dev/null || exit; echo ready; read -r
+        for options in '' -n '--or k'; do "$DLOCK" run -s $options k -- echo in; done; "$DLOCK" run -n k -- echo in; exit"#;
+    let reader = script(store, lines);
+    let writer = store.waiting("k", &[], "echo writer");
+    let done = reader.finish();
+    done.says(75, &[OWN_SCRIPT, "'--shared'"]);
+    assert_eq!(done.stdout, "in\nin\nin\n");
+    writer.finish().is(0, "writer\n", "");
+}
+
+#[test(quick(file, redis), all(each_kind, quorum))]
+fn a_release_lets_the_run_inside_finish_and_later_runs_queue(store: &Store) {
+    let lines = format!(
+        r#"{ACQUIRE}; "$DLOCK" run k -c '"$DLOCK" release k; echo ready; cat'
+        "$DLOCK" run k -c '[ "$DLOCK_LEASE" != '$DLOCK_LEASE' ]'; exit"#
+    );
+    let script = script(store, &lines);
+    store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
+    script.finish().is(0, "", "");
+}
+
+#[test(quick(file, redis))]
+fn an_unlock_stops_a_run_inside_a_lease_without_a_keeper(store: &Store) {
+    let lines =
+        r#"export DLOCK_LEASE=$("$DLOCK" acquire k --ttl 1h); exec "$DLOCK" run k -c 'echo ready; exec sleep 100'"#;
+    let script = script(store, lines);
+    store.run(&["unlock", "k", "--yes"]).is(0, "", "");
+    script.finish().says(76, &["'k' was unlocked by"]);
+    assert_eq!(store.status("k")["held"], false);
+}
+
+#[test]
+fn a_job_does_not_enter_the_lease_of_its_script() {
+    let lines = format!(r#"{ACQUIRE}; echo ready; "$DLOCK" run k --once-per 1h -- echo in; exit"#);
+    script(&Store::new(), &lines).finish().says(64, &["'--once-per' has no effect inside the lease"]);
+}
