@@ -206,7 +206,10 @@ pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Re
             )
         }
         Refusal::Narrower(mode) => {
-            format!("'{key}' is already held by {around} as {mode}, and cannot be reentered as {}", options.mode)
+            format!(
+                "'{key}' is already held by {around} as {mode}, and cannot be reentered as {}; give both the same mode",
+                options.mode
+            )
         }
         Refusal::Lost if owner.is_some() => {
             let owner = owner.unwrap_or_default();
