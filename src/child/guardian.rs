@@ -26,7 +26,7 @@ use super::message::{GuardianMessage, Report, Work};
 use super::process_tree::{self, Descendants};
 use super::relay::{Delivery, Relay};
 use super::{Environment, Policy, Program, witness};
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::codes::{log_error, log_warn};
 use crate::event::{ChildEvent, Status, SyscallError};
 use crate::os::channel::{await_close, is_ready, is_unheard, receive, send};
@@ -536,6 +536,10 @@ impl GuardianLoop<'_> {
     /// guardian must not keep that locked.
     fn finish(&mut self, event: ChildEvent) -> Done {
         self.relay.copies.witness.iter().for_each(witness::Witness::kill);
+        if self.dlock_killed {
+            // No release follows, so this dates the end of the run in the history.
+            self.signs_of_life.iter().for_each(clock::stamp);
+        }
         self.signs_of_life.clear();
         self.report(event);
         Done

@@ -3,7 +3,11 @@
 //! They use `CLOCK_BOOTTIME`, which also runs while the machine sleeps, because leases expire in their store during
 //! that time.
 
+use std::os::fd::OwnedFd;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use nix::sys::stat::futimens;
+use nix::sys::time::TimeSpec;
 
 use super::time_source::since_boot;
 pub(crate) use super::time_source::{fill_random, sleep};
@@ -18,6 +22,11 @@ const DRIFT: u32 = 100;
 /// Returns the time since the Unix epoch by the wall clock of this host, which may be wrong.
 pub(crate) fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Sets the time stamp of a file to the present. Ignores errors, so the caller must be able to do without it.
+pub(crate) fn stamp(file: &OwnedFd) {
+    let _ = futimens(file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW);
 }
 
 /// Returns the least that another clock has measured while this one has measured `span`.
