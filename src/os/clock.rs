@@ -4,11 +4,13 @@
 //! that time.
 
 use std::os::fd::OwnedFd;
+use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
 
+use super::process::read_proc;
 use super::time_source::since_boot;
 pub(crate) use super::time_source::{fill_random, sleep};
 
@@ -22,6 +24,21 @@ const DRIFT: u32 = 100;
 /// Returns the time since the Unix epoch by the wall clock of this host, which may be wrong.
 pub(crate) fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Returns by how many microseconds `CLOCK_BOOTTIME` of this process is ahead of that of the machine; see `time_namespaces(7)`.
+pub(crate) fn namespace_offset() -> i64 {
+    // A kernel without time namespaces has no such file.
+    static OFFSET: LazyLock<Option<i64>> = LazyLock::new(|| parse_offset(&read_proc("self/timens_offsets")?));
+    OFFSET.unwrap_or(0)
+}
+
+/// Parses the line `boottime SECONDS NANOSECONDS`. Only the seconds can be negative.
+fn parse_offset(offsets: &str) -> Option<i64> {
+    let mut numbers = offsets.lines().find_map(|line| line.strip_prefix("boottime"))?.split_ascii_whitespace();
+    let seconds: i64 = numbers.next()?.parse().ok()?;
+    let nanos: i64 = numbers.next()?.parse().ok()?;
+    Some(seconds * 1_000_000 + nanos / 1000)
 }
 
 /// Sets the time stamp of a file to the present. Ignores errors, so the caller must be able to do without it.
@@ -121,7 +138,7 @@ impl Deadline {
 
 #[cfg(test)]
 mod tests {
-    use super::{BootInstant, Deadline};
+    use super::{BootInstant, Deadline, parse_offset};
     use std::time::Duration;
 
     #[test]
@@ -131,6 +148,14 @@ mod tests {
         assert_eq!(at.since(asked), Duration::from_millis(30_000 - 300 - 2));
         assert_eq!(Deadline::of_lease(asked, Duration::from_millis(1)).moment(), asked);
         assert_eq!(asked.since(at), Duration::ZERO, "a span never goes backwards");
+    }
+
+    #[test]
+    fn the_fraction_of_a_negative_offset_counts_forwards() {
+        assert_eq!(
+            parse_offset("monotonic           7         0\nboottime           -2 500000000\n"),
+            Some(-1_500_000)
+        );
     }
 
     #[test]

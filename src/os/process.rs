@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, gethostname};
 
 use super::mutex::lock;
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::sys;
 
 /// The name that the guardian gives itself, which its descendants see in `/proc`.
@@ -251,12 +251,17 @@ impl ProcessIdentity {
     }
 
     /// Returns whether the process has ended. `None` if this process cannot know, because it is on another machine or in
-    /// another pid namespace.
+    /// another namespace.
     #[must_use]
     pub fn has_ended(&self) -> Option<bool> {
         // The start time of this identity does not matter.
         let here = Self::with_start(self.pid, self.start)?;
-        (here == *self).then(|| has_ended(self.pid, self.start))
+        let has_ended = (here == *self).then(|| has_ended(self.pid, self.start))?;
+        // A time namespace shows other start times.
+        if has_ended && exists(self.pid) && clock::namespace_offset() != 0 {
+            return None;
+        }
+        Some(has_ended)
     }
 }
 

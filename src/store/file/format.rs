@@ -31,15 +31,21 @@ pub(super) const FULL_RECORD: usize = MAX_RECORD - (128 << 10);
 /// The position in a slot at which version 0.2.0 puts the tail of a long record: its last waiters.
 const TAIL_START: usize = 32 << 10;
 
+/// The bit that a writer in a time namespace sets in the boot id. It is clear in each random UUID.
+///
+/// Versions before 0.8.0 do not know the offset of a namespace. They take such a page for one of another boot, and so judge its
+/// leases by the wall clock, which all namespaces share.
+pub(super) const IN_NAMESPACE: u128 = 1 << 79;
+
 /// The content of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Page {
     /// How often the file has been written.
     pub(super) generation: u64,
-    /// The id of the boot in which it was written.
+    /// The id of the boot in which it was written, perhaps with the mark [`IN_NAMESPACE`].
     pub(super) boot: [u8; 16],
-    /// The difference between the key's clock and `CLOCK_BOOTTIME` in microseconds. While leases have a TTL, it only
-    /// changes together with their ends.
+    /// The difference between the key's clock and `CLOCK_BOOTTIME` of the machine, in microseconds. It only counts while
+    /// leases have a TTL, and then only changes together with their ends.
     pub(super) base: i64,
     /// The encoded record.
     pub(super) record: Vec<u8>,

@@ -33,7 +33,6 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{AccessFlags, access};
 
 use self::directory::{Directory, Kind};
-use self::format::Page;
 use self::key_file::{KeyFile, LockedFile};
 use self::liveness::LivenessLock;
 use self::snapshot::{Extent, MAX_READS, Snapshot};
@@ -144,8 +143,8 @@ impl FileBackend {
 
     /// Writes a record, and waits until it is on the disk if it has to survive a crash.
     fn write(&self, key: &Key, snapshot: &Snapshot<'_>, record: &Record, bytes: Vec<u8>) -> Result<(), StoreError> {
-        let Snapshot { file, boot, base, .. } = *snapshot;
-        let page = Page { generation: snapshot.generation + 1, boot, base, record: bytes };
+        let file = snapshot.file;
+        let page = snapshot.next_page(record, bytes);
         let is_full = page.record.len() > format::FULL_RECORD && record.queue.len() > snapshot.record.queue.len();
         let written = if is_full { Err(io::ErrorKind::FileTooLarge.into()) } else { format::write(file, &page) };
         written.map_err(|error| {

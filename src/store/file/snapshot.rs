@@ -5,9 +5,9 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 
 use super::directory::Kind;
-use super::format::{self, Content, Page};
+use super::format::{self, Content, IN_NAMESPACE, Page};
 use super::{FileBackend, lock, lock_mutex, micros, wall_clock};
-use crate::clock::BootInstant;
+use crate::clock::{self, BootInstant};
 use crate::codes::log_warn;
 use crate::model::{Clock, Key, LevelId, Mode, Record, RecordError, Rest, Role, Ticket, Timestamp, Waiter};
 use crate::process;
@@ -42,9 +42,9 @@ pub(super) enum Extent {
 pub(super) struct Snapshot<'a> {
     pub(super) file: &'a File,
     pub(super) now: Timestamp,
-    /// The boot in which the key's clock began, and its difference to `CLOCK_BOOTTIME`; see [`Page`].
-    pub(super) boot: [u8; 16],
-    pub(super) base: i64,
+    /// The boot in which the key's clock began, and its difference to `CLOCK_BOOTTIME` of this process; see [`Page`].
+    boot: [u8; 16],
+    base: i64,
     pub(super) generation: u64,
     pub(super) bytes: Vec<u8>,
     pub(super) record: Record,
@@ -130,6 +130,14 @@ impl Snapshot<'_> {
         self
     }
 
+    /// Returns the next page of the file, with the `bytes` of a changed `record`.
+    pub(super) fn next_page(&self, record: &Record, bytes: Vec<u8>) -> Page {
+        // A plain run needs no clock, and saves the system calls.
+        let offset = if record.is_timed() { clock::namespace_offset() } else { 0 };
+        let boot = if offset == 0 { self.boot } else { with_mark(self.boot) };
+        Page { generation: self.generation + 1, boot, base: self.base + offset, record: bytes }
+    }
+
     /// Returns the record as an operation would find it now.
     pub(super) fn current(&self) -> Record {
         self.record.clone().seen(self)
@@ -194,12 +202,14 @@ impl FileBackend {
         let by_wall_clock = wall_time - since_boot;
         let at = |base: i64| Timestamp::from_micros(u64::try_from(since_boot + base).unwrap_or(0));
         let is_of_this_boot = |page: &Page| match process::boot_id() {
-            Some(boot) => boot == page.boot,
+            Some(boot) => with_mark(boot) == with_mark(page.boot),
             // Time that went backwards proves another boot. A wrong guess only makes a lease last longer.
-            None => at(page.base) >= record.last_change(),
+            None => at(own_base(page, by_wall_clock)) >= record.last_change(),
         };
         let (boot, base) = match &page {
-            Some(page) if record.is_timed() && is_of_this_boot(page) => (page.boot, page.base),
+            Some(page) if record.is_timed() && is_of_this_boot(page) => {
+                (process::boot_id().unwrap_or(page.boot), own_base(page, by_wall_clock))
+            }
             // No boot has an id of zeros.
             _ => (process::boot_id().unwrap_or_default(), by_wall_clock),
         };
@@ -240,7 +250,7 @@ impl FileBackend {
     /// are on the disk before anyone relies on them.
     fn check_damage(&self, key: &Key, file: &File) -> Result<(), StoreError> {
         let written = file.metadata().map_err(|error| self.key_error("access", key, &error))?.mtime();
-        let booted = (wall_clock() - micros(BootInstant::now().as_duration())) / 1_000_000;
+        let booted = (wall_clock() - micros(BootInstant::now().as_duration()) + clock::namespace_offset()) / 1_000_000;
         let path = self.directory.file_path(key);
         if written >= booted || self.directory.kind == Kind::Guards {
             let remedy = self.directory.kind.remedy(key);
@@ -266,6 +276,18 @@ impl FileBackend {
             }
         }
     }
+}
+
+/// Returns a boot id with the bit [`IN_NAMESPACE`].
+const fn with_mark(boot: [u8; 16]) -> [u8; 16] {
+    (u128::from_be_bytes(boot) | IN_NAMESPACE).to_be_bytes()
+}
+
+/// Returns the difference between the clock of a page and `CLOCK_BOOTTIME` of this process. That of the wall clock is `by_wall_clock`.
+fn own_base(page: &Page, by_wall_clock: i64) -> i64 {
+    // A version before 0.8.0 stores the difference in its own time namespace, which may be this one.
+    let fits = page.boot != with_mark(page.boot) && page.base.abs_diff(by_wall_clock) < MAX_CLOCK_DIFFERENCE;
+    if fits { page.base } else { page.base - clock::namespace_offset() }
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
 //! The store in a directory.
 
 pub(crate) mod directory;
+mod time_namespaces;
 pub(crate) mod users;
