@@ -144,6 +144,11 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         slips::show(config::slips::of_line(&cli.global, &settings), is_check);
         Ok::<_, ExitError>(settings)
     };
+    let settings_for = |lease: &args::LeaseArgs| {
+        let settings = settings()?;
+        config::check_store_of_owner(lease.owner.as_deref(), &settings)?;
+        Ok::<_, ExitError>(settings)
+    };
     match cli.verb {
         Subcommand::Run(run) if cron::is_job_of_loop() => cron::run_job(run, &cli.global),
         Subcommand::Run(run) => run::run(run, &cli.global),
@@ -161,9 +166,9 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Subcommand::Prune(prune) => prune::prune(&prune, &settings()?),
         Subcommand::Fence(fence) => fence::fence(&fence, &settings()?),
         Subcommand::Acquire(acquire) => acquire::acquire(acquire, &cli.global),
-        Subcommand::Renew(renew) => renew::renew(&renew, &settings()?),
-        Subcommand::Release(release) => release::release(&release, &settings()?),
-        Subcommand::Check(check) => check::check(&check, &settings()?),
+        Subcommand::Renew(renew) => renew::renew(&renew, &settings_for(&renew.mine)?),
+        Subcommand::Release(release) => release::release(&release, &settings_for(&release)?),
+        Subcommand::Check(check) => check::check(&check, &settings_for(&check)?),
         Subcommand::Guard(guard) => guard::guard(guard, &cli.global),
         Subcommand::History(history) => history::history(&history, &settings()?),
         Subcommand::Metrics(metrics) => metrics::metrics(&metrics, &settings()?),

@@ -9,7 +9,7 @@ use super::view::job_state::{self, CATCH_UP, LastAttempt};
 use super::view::json::{SCHEMA, millis, schedule_json};
 use super::view::key_filter::{KeyFilter, ReadResult};
 use super::view::scan::Reader;
-use super::view::{messages, paused_keys};
+use super::view::{default_store, messages, paused_keys};
 use crate::cli::args;
 use crate::codes::{log_error, log_warn};
 use crate::config::settings::Settings;
@@ -46,6 +46,7 @@ const NARROWING: [Narrowing; 8] = [
 pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let grace = job_state::grace(overdue.grace.as_deref())?;
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
+    default_store::demand_key(settings, &patterns, "job", |record| record.schedule.is_some())?;
     let store = super::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
     let if_job = |record: Record| record.schedule.is_some().then_some(record);

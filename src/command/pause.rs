@@ -9,7 +9,7 @@ use super::lease::enclosing_run::surrounds_this_process;
 use super::view::key_filter::{KeyFilter, ReadResult};
 use super::view::paused_keys::{Selected, change_all, select};
 use super::view::scan::Reader;
-use super::view::{messages, similar_key};
+use super::view::{default_store, messages, similar_key};
 use crate::cli::args;
 use crate::clock::{self, BootInstant};
 use crate::codes::{MessageCode, log_error, log_warn};
@@ -33,12 +33,15 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
     }
     let deadline = wait.map(|wait| BootInstant::now().after(wait.min(duration)));
     let info = config::operator(pause.note);
+    let patterns: Vec<String> = names.iter().map(Key::to_string).collect();
+    // An earlier pause leaves a record, too.
+    default_store::demand_key(settings, &patterns, "key", |record| !record.fence.is_none() || record.is_kept())?;
     let store = super::open(settings, OpenMode::Lock)?;
     let reader = Reader::new(settings, &*store);
     let mut since = super::retry(settings, &*store, || store.ask_clock())?;
     let earlier = super::retry(settings, &*store, || pauses::list(&*store))?;
     let (mut held, mut result, mut all_hold) = (Vec::new(), Ok(()), true);
-    for pattern in names.iter().map(Key::to_string) {
+    for pattern in patterns {
         // The order of the pauses of a key follows from these times.
         since = since.after(Duration::from_micros(1));
         let lease = holder::new_lease_id().map_err(|error| ExitError::os("cannot make an id for the pause", &error))?;

@@ -46,7 +46,7 @@ pub(crate) use self::run_options::{RequestOptions, RunOptions};
 pub use self::run_options::{info, operator, pause_duration};
 pub use self::spelling::nearest;
 pub use self::store::{STATE_HOME, home_directory};
-pub(crate) use self::terms::LeaseName;
+pub(crate) use self::terms::{LeaseName, check_store_of_owner};
 pub(crate) use self::time_zone::{CRON_TZ, load_zone, zone_of_crontab};
 pub(crate) use self::variables::intended as intended_variable;
 use crate::cli;

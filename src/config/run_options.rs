@@ -85,7 +85,7 @@ impl RequestOptions {
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
-        let terms = super::terms::read(&args)?;
+        let terms = super::terms::read(&args, settings)?;
         let mode = match (args.shared, args.slots) {
             (true, _) => Mode::Shared,
             (_, Some(slots)) => {

@@ -28,6 +28,8 @@ pub(crate) struct Settings {
     pub(crate) config: Option<Setting<PathBuf>>,
     /// What determines the default directory: `XDG_STATE_HOME`, `HOME` or `root`. `None` if the user named a store.
     pub(crate) default_by: Option<&'static str>,
+    /// Whether the store has the locks of a CI job, by the variable `CI`.
+    is_for_ci: bool,
     /// The config file of the machine, if its store is not used because another config file is in use.
     pub(crate) hidden: Option<PathBuf>,
     /// The ids of findings that the config file accepts, each with its path and line number.
@@ -66,6 +68,7 @@ impl Settings {
             store_timeout: Setting::default(STORE_TIMEOUT),
             config: None,
             default_by: None,
+            is_for_ci: false,
             hidden: None,
             accept: Vec::new(),
             unused_stores: Vec::new(),
@@ -81,7 +84,7 @@ impl Settings {
         Self::resolve(global, &Overrides::default(), false)
     }
 
-    fn resolve(global: &args::Global, overrides: &Overrides, must_match_pin: bool) -> Result<Self, ExitError> {
+    fn resolve(global: &args::Global, overrides: &Overrides, is_for_locks: bool) -> Result<Self, ExitError> {
         variables::warn_about_misspellings(global);
         // A deleted directory only matters if the store has a relative path. Opening that store then fails.
         let current_dir = env::current_dir().unwrap_or_default();
@@ -95,7 +98,7 @@ impl Settings {
         }
         let named = store::named(global, overrides)?;
         let files = Files::find(config_path, &current_dir, named.as_ref())?;
-        let (store, handed_on) = files.store(named, &current_dir, must_match_pin)?;
+        let (store, handed_on) = files.store(named, &current_dir, is_for_locks)?;
         let default_by = match store.from {
             Origin::Default => Some(store::default_directory()?.1),
             _ => None,
@@ -125,6 +128,7 @@ impl Settings {
             store_timeout: store_timeout.unwrap_or_else(|| Setting::default(STORE_TIMEOUT)),
             config,
             default_by,
+            is_for_ci: is_for_locks && env::var_os("CI").is_some_and(|value| !value.is_empty()),
             hidden,
             accept,
             unused_stores,
@@ -168,6 +172,27 @@ impl Settings {
     pub(crate) fn has_default_store(&self) -> bool {
         let is_marked = |(name, value): &(&str, Option<OsString>)| *name == store::DEFAULT_VARIABLE && value.is_some();
         self.store.from == Origin::Default || self.handed_on.iter().any(is_marked)
+    }
+
+    /// Returns the error, with code 78, for a use of the default directory that needs the store of other hosts.
+    ///
+    /// `problem` says what is wrong with that directory.
+    pub(crate) fn unnamed_store_error(&self, problem: &str) -> ExitError {
+        config(format!(
+            "no store is named, and {problem}; set DLOCK_STORE, or give '-S {}' for a single machine",
+            self.store.value.text().display()
+        ))
+    }
+
+    /// Checks that a CI job names its store if it uses `option`, which orders the jobs of all runners.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 78 if the store is the default directory.
+    pub(super) fn check_store_for(&self, option: &str) -> Result<(), ExitError> {
+        if self.is_for_ci && self.has_default_store() {
+            return Err(self.unnamed_store_error(&format!("CI is set, so {option} would count only on this runner")));
+        }
+        Ok(())
     }
 
     /// Returns the ttl. `arg` is the value of `--ttl`.

@@ -1,8 +1,9 @@
 //! Parses the terms of a request, and the ways in which a script names its lease.
 
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
+use super::settings::Settings;
 use super::{key, key_and_lease};
 use crate::cli::args;
 use crate::exit::ExitError;
@@ -40,14 +41,28 @@ impl LeaseName {
 }
 
 /// Parses the terms among the options of a request.
-pub(super) fn read(args: &args::AcquireArgs) -> Result<Terms, ExitError> {
-    Ok(Terms {
-        sequence: args.sequence.as_deref().map(parse_sequence).transpose()?,
-        owner: owner(args.owner.clone())?,
-        first: args.first,
-        ignore_pause: args.ignore_pause,
-        ..Terms::default()
-    })
+pub(super) fn read(args: &args::AcquireArgs, settings: &Settings) -> Result<Terms, ExitError> {
+    let sequence = args.sequence.as_deref().map(parse_sequence).transpose()?;
+    let owner = owner(args.owner.clone())?;
+    if sequence.is_some() {
+        settings.check_store_for("--sequence")?;
+    }
+    check_store_of_owner(args.owner.as_deref(), settings)?;
+    Ok(Terms { sequence, owner, first: args.first, ignore_pause: args.ignore_pause, ..Terms::default() })
+}
+
+/// Checks that all steps of an owner can find its lease. `flag` is the value of `--owner`.
+///
+/// # Errors
+/// An [`ExitError`] with code 78 if a CI job has an owner, but names no store.
+pub(crate) fn check_store_of_owner(flag: Option<&OsStr>, settings: &Settings) -> Result<(), ExitError> {
+    if flag.is_some() {
+        settings.check_store_for("--owner")
+    } else if env::var_os(OWNER_VARIABLE).is_some_and(|name| !name.is_empty()) {
+        settings.check_store_for(OWNER_VARIABLE)
+    } else {
+        Ok(())
+    }
 }
 
 fn parse_sequence(text: &str) -> Result<u64, ExitError> {

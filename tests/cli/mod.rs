@@ -2,6 +2,7 @@
 
 mod completion;
 pub(crate) mod config;
+mod default_store;
 mod first_guesses;
 pub(crate) mod history;
 mod input;

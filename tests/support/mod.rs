@@ -487,7 +487,7 @@ pub(crate) fn command_with_death_signal(program: &str, death: Signal) -> Command
     }
     // Ignore the configuration files of the machine and of the user.
     command.env("DLOCK_CONFIG", "/dev/null").env("HOME", "/nonexistent").env_remove("XDG_CONFIG_HOME");
-    command.env("TZ", "UTC0");
+    command.env("TZ", "UTC0").env_remove("CI");
     // No test may reach a cloud or its metadata service. A URL of S3 without an endpoint is invalid with this.
     command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL", "none");
     harness::mark(&mut command);

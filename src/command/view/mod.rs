@@ -1,5 +1,6 @@
 //! Selects keys, reads their records, and describes them to people and programs.
 
+pub(super) mod default_store;
 pub(super) mod follow;
 pub(super) mod host_groups;
 pub(super) mod job_state;
