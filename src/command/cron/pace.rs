@@ -53,11 +53,9 @@ impl Pace {
         self.busy_since.get_or_insert(now);
     }
 
-    /// Frees the places that are used up `now`, and returns their jobs.
-    pub(super) fn expire(&mut self, now: BootInstant) -> Vec<Key> {
-        let expired = self.places.iter().filter(|(_, until)| **until <= now).map(|(key, _)| key.clone()).collect();
+    /// Frees the places that are used up `now`.
+    pub(super) fn expire(&mut self, now: BootInstant) {
         self.places.retain(|_, until| now < *until);
-        expired
     }
 
     /// Gives a place to the next job that may have one `now`.
@@ -72,6 +70,11 @@ impl Pace {
     /// Returns when a place expires, or a further job is admitted.
     pub(super) fn next_change(&self, now: BootInstant) -> Option<BootInstant> {
         self.places.values().copied().chain(self.next(now).map(|(_, at)| at)).min()
+    }
+
+    /// Returns whether a job has a place, or waits for a place.
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.has_place(key) || self.waiting.contains_key(key)
     }
 
     pub(super) fn has_place(&self, key: &Key) -> bool {

@@ -201,8 +201,10 @@ impl Scheduler<'_> {
     fn start_runs(&mut self) -> Option<BootInstant> {
         let now = BootInstant::now();
         let asks = |key: &Key| self.states.get(key).is_some_and(|state| state.asks);
-        // The second read only saves runs, so no job waits for it after its place has expired.
-        let mut unread: Vec<Key> = self.pace.expire(now).into_iter().filter(asks).collect();
+        // The second read only saves runs, so no job waits for it without a place. Its place may have expired, or the end of
+        // its previous run may have freed it.
+        self.pace.expire(now);
+        let mut unread: Vec<Key> = self.states.keys().filter(|key| asks(key) && !self.pace.has(key)).cloned().collect();
         for key in &unread {
             self.probes.give_up(key);
         }

@@ -1,13 +1,18 @@
 //! A loop whose store is down, hangs or refuses it.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 
 use jiff::Timestamp;
 use nix::sys::signal::Signal::SIGHUP;
 
 use super::{HOLD, Hosts, Loop, NOTE, check, cron, due_job, starts, write};
 use crate::support::activity::open_files;
+use crate::support::address::PORT;
 use crate::support::redis::{REDIS, Server, ServerList};
+use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, has, wait_for};
 
@@ -310,5 +315,47 @@ fn a_key_that_is_refused_later_is_logged_too_and_tried_each_minute() {
         hosts.set("03:05");
         running.await_log("'later' has succeeded");
         running.await_log("'k' has succeeded");
+    });
+}
+
+#[test]
+fn a_job_starts_again_although_its_last_run_ends_while_the_loop_reads_its_record_once_more() {
+    on_own_server(|store| {
+        // Once armed, the relay withholds the first request about the job that a new connection repeats.
+        let is_armed = Arc::new(AtomicBool::new(false));
+        let is_withheld = Arc::new(AtomicBool::new(false));
+        let resume = Arc::new(Barrier::new(2));
+        let shared = (Arc::clone(&is_armed), Arc::clone(&is_withheld), Arc::clone(&resume));
+        let relay =
+            Relay::before(&store.server().host, PORT, Connections::default(), move |Pair { client, server }| {
+                let (is_armed, is_withheld, resume) = shared.clone();
+                let is_new = is_armed.load(Ordering::SeqCst);
+                let mut requests = BTreeSet::new();
+                pump((&client, &server), move |request| {
+                    let is_repeated =
+                        request.windows(3).any(|bytes| bytes == b"{k}") && !requests.insert(request.to_vec());
+                    if is_new && is_repeated && !is_withheld.swap(true, Ordering::SeqCst) {
+                        resume.wait();
+                    }
+                    Verdict::Forward
+                });
+                pump((&server, &client), |_| Verdict::Forward);
+            });
+        let command = format!("trap '' TERM; echo attempt $DLOCK_ATTEMPT; {HOLD}");
+        let lines = due_job(store, "k --ttl 10m --kill-after 5m", &command);
+        write(store, &lines);
+        let running = Loop::start(store, &["-S", &store.url().replace(&store.server().host, relay.host())]);
+        running.await_output("ready");
+
+        // The key is free, but the run has not ended. A further attempt makes the loop look at the job.
+        store.run(&["unlock", "k", "--yes", "--force"]);
+        is_armed.store(true, Ordering::SeqCst);
+        write(store, &lines.replace("--attempts 2", "--attempts 3"));
+        running.signal(SIGHUP);
+        wait_for("the second read", || is_withheld.load(Ordering::SeqCst));
+        fs::remove_file(store.path("hold")).expect("the command has made it");
+        running.await_log("'k' has failed");
+        resume.wait();
+        running.await_output("attempt 3");
     });
 }
