@@ -42,7 +42,7 @@ pub(super) fn dismiss(args: &args::Dismiss, settings: &Settings) -> Result<ExitS
     let select = |record: Record| {
         record.schedule.as_ref()?;
         let job = JobState::of(&record, store.now());
-        let is_named = patterns.iter().any(|name| name == record.key.as_str());
+        let is_named = !record.key.is_pattern() && patterns.iter().any(|name| name == record.key.as_str());
         let is_selected = is_named || job.standing(job.last_run().as_ref()).needs_attention();
         Some((record.key.clone(), if is_selected { Candidate::of(job, &by) } else { None }))
     };

@@ -68,7 +68,7 @@ fn end(
     let named: Vec<LeaseId> =
         listed.iter().filter(|pause| pause.pattern == name.as_str()).map(|pause| pause.lease).collect();
     let revoke = |key: &Key, leases: &[LeaseId]| {
-        let is_exemption = key == name && leases.iter().any(|lease| !named.contains(lease));
+        let is_exemption = key == name && !name.is_pattern() && leases.iter().any(|lease| !named.contains(lease));
         let by = by.clone().with_details(&Details { is_exemption, ..by.details() });
         if leases.is_empty() { Ok(()) } else { store.revoke(key, leases, true, &by).map(drop) }
     };
@@ -112,8 +112,7 @@ fn end(
 
 /// Returns the pauses of a key that `dlock resume NAME` ends.
 fn pauses_to_end(key: &Key, state: &KeyState, name: &Key) -> Vec<LeaseId> {
-    // The name of a key may contain a '*', but then a run has held it.
-    let is_named = key == name && (!name.is_pattern() || state.was_held);
+    let is_named = key == name && !name.is_pattern();
     let ending = state.pauses.iter().filter(|(_, pattern)| is_named || pattern == name.as_str());
     ending.map(|(lease, _)| *lease).collect()
 }

@@ -259,10 +259,21 @@ fn status_shows_the_keys_that_match_a_pattern(store: &Store) {
     shows(&["*/a", "nightly/a", "unused"], 0, &["nightly/a", "unused"]);
     shows(&["weekly/*"], 1, &["weekly/*"]);
     store.run(&["run", "nightly/*", "--", "true"]).is(0, "", "");
-    // A key of that name is no pattern.
-    shows(&["nightly/*"], 1, &["nightly/*"]);
+    // A key of that name is only one more match.
+    shows(&["nightly/*"], 0, &["nightly/a"]);
+    shows(&["--all", "nightly/*"], 0, &["nightly/*", "nightly/a", "nightly/free"]);
+    store.run(&["wait", "nightly/*", "-w", "0"]).says(75, &["'nightly/a' is held by"]);
     assert!(store.run(&["pause", "nightly/free", "--for", "1h"]).status.success());
     shows(&["*free"], 1, &["nightly/free"]);
+}
+
+#[test]
+fn resume_takes_a_name_with_a_star_as_a_pattern_although_it_is_a_key() {
+    let store = Store::new();
+    store.run(&["run", "a*", "--", "true"]).is(0, "", "");
+    store.run(&["pause", "*", "--for", "1h"]).is(0, "", "");
+    store.run(&["resume", "a*"]).says(1, &["'a*' is not paused; these are paused: '*'"]);
+    store.run(&["run", "-n", "a*", "--", "true"]).says(75, &["is paused"]);
 }
 
 #[test(quick(file, redis))]

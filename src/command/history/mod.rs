@@ -9,7 +9,6 @@ mod list;
 mod summary;
 mod timeline;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -77,8 +76,8 @@ struct Query<'a> {
     grace: Duration,
     /// Whether a job counts even if it did not run. That is what a timeline has to show.
     shows_idle_jobs: bool,
-    /// Whether the user has named one key, and no pattern. That is known when its record has come.
-    is_single: Cell<bool>,
+    /// Whether the user has named one key, and no pattern.
+    is_single: bool,
 }
 
 /// Prints the holds that the store still remembers. Returns code 0 only if all records could be read.
@@ -97,7 +96,8 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
         // A store may tell its time only together with a record.
         began_at = super::retry(settings, &*store, || store.ask_clock())?;
     }
-    let query = Query { reader, names: &names, span, began_at, grace, shows_idle_jobs, is_single: Cell::new(false) };
+    let is_single = matches!(&names[..], [name] if !name.is_pattern());
+    let query = Query { reader, names: &names, span, began_at, grace, shows_idle_jobs, is_single };
     let terminal = Terminal::of(Stream::Stdout);
     let gaps = if history.json {
         query.print_json(history.daily)?
@@ -120,8 +120,7 @@ impl Query<'_> {
             if !is_key(&record, self.names) {
                 return None;
             }
-            let is_named = self.names.contains(&record.key);
-            self.is_single.set(is_named && self.names.len() == 1);
+            let is_named = self.names.contains(&record.key) && !record.key.is_pattern();
             let now = self.now();
             let past = Past::of(JobState::of(&record, now).with_grace(self.grace), self.start(now));
             let is_shown = !past.is_empty() || is_named || self.shows_idle_jobs && record.schedule.is_some();
@@ -143,7 +142,7 @@ impl Query<'_> {
         let ReadResult { records: keys, gaps } = self.read(|past| {
             let object = if is_daily { Daily::of(past.job, past.start).json(store) } else { list::json(past, store) };
             let item = Item::new(&object);
-            single = self.is_single.get().then_some(object);
+            single = self.is_single.then_some(object);
             Some(item)
         })?;
         match single {
@@ -157,7 +156,7 @@ impl Query<'_> {
         let style = Style::of(terminal);
         let ReadResult { records: tables, gaps } = self.read(|past| {
             let days = Daily::of(past.job, past.start);
-            (!days.is_empty()).then(|| days.text(&style, self.is_single.get()))
+            (!days.is_empty()).then(|| days.text(&style, self.is_single))
         })?;
         if tables.is_empty() {
             self.report_nothing();
@@ -187,7 +186,7 @@ impl Query<'_> {
             self.report_nothing();
             return Ok(gaps);
         }
-        let table = if self.is_single.get() { list::table_of_one(keys) } else { list::table_of_all(keys) };
+        let table = if self.is_single { list::table_of_one(keys) } else { list::table_of_all(keys) };
         super::print(&table.render(terminal))?;
         if let Some(oldest) = cut_at {
             log_warn!(
@@ -205,7 +204,7 @@ impl Query<'_> {
         let keys = if names.is_empty() { String::new() } else { format!(" named {}", messages::any_of(names)) };
         messages::report_nothing(&match self.span {
             Some(span) => format!("no key{keys} was held in {store} in the last {}", messages::span(span)),
-            None if self.is_single.get() => {
+            None if self.is_single => {
                 format!("'{}' was never held in {store}, or its history has expired", names[0])
             }
             None => format!("no key{keys} was ever held in {store}, or its history has expired"),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::scan::{Reader, Scan};
 use crate::codes::log_warn_if_new;
-use crate::model::{Fence, Key, Record, matches};
+use crate::model::{Key, Record, matches};
 use crate::store::{ErrorKind, Inspected, Reach, Store, StoreError};
 
 /// The keys that a subcommand reads.
@@ -113,9 +113,7 @@ impl KeyFilter {
         let mut of_names = self.collect(self.inspect(reader, &names)?, &mut gaps)?;
         let patterns: Vec<&str> = match self {
             Self::Named(_) | Self::Awaited(_) => Vec::new(),
-            Self::NamedOrMatching { names, .. } => {
-                patterns_among(names, &of_names).into_iter().map(Key::as_str).collect()
-            }
+            Self::NamedOrMatching { names, .. } => names.iter().map(Key::as_str).collect(),
             Self::Matching(patterns) => patterns.iter().map(String::as_str).collect(),
             Self::Every { .. } => vec!["*"],
         };
@@ -176,7 +174,9 @@ impl KeyFilter {
                 }
                 (_, Err(error)) if error.is_temporary() => gaps.unseen = Some(error),
                 (Self::Named(_) | Self::Awaited(_), Err(error)) => return Err(error),
-                (Self::NamedOrMatching { names, .. }, Err(error)) if names.contains(&key) => return Err(error),
+                (Self::NamedOrMatching { names, .. }, Err(error)) if names.contains(&key) && !key.is_pattern() => {
+                    return Err(error);
+                }
                 (Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. }, Err(error)) => {
                     log_warn_if_new!(UnreadableRecord, "{error}");
                     gaps.unreadable.insert(key, error.kind());
@@ -241,13 +241,12 @@ impl KeyFilter {
     /// A pattern is shown as a free key only if it matches no record.
     pub(in crate::command) fn retain_shown(&self, records: &mut Vec<Record>) {
         records.retain(|record| self.shows(record));
-        let Self::NamedOrMatching { names, .. } = self else { return };
-        let patterns: Vec<&Key> = patterns_among(names, records);
-        let is_match = |record: &Record| patterns.iter().any(|pattern| matches(pattern.as_str(), &record.key));
-        records.retain(|record| names.contains(&record.key) || is_match(record));
-        for pattern in patterns {
+        let Self::NamedOrMatching { names, free } = self else { return };
+        // A run may have used the text of a pattern as its key.
+        let is_match = |record: &Record| is_in_use(record) || *free && !record.fence.is_none();
+        for pattern in names.iter().filter(|name| name.is_pattern()) {
             if records.iter().any(|record| record.key != *pattern && matches(pattern.as_str(), &record.key)) {
-                records.retain(|record| record.key != *pattern || is_in_use(record));
+                records.retain(|record| record.key != *pattern || is_match(record));
             }
         }
     }
@@ -274,14 +273,6 @@ impl KeyFilter {
             Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. } => None,
         }
     }
-}
-
-/// Returns the names that count as patterns. A name that was ever used as a key is none.
-fn patterns_among<'a>(names: &'a [Key], records: &[Record]) -> Vec<&'a Key> {
-    // The record of a pattern may show the pause of that pattern.
-    let was_used = |record: &Record| record.fence != Fence::default() || !record.queue.is_empty();
-    let is_key = |name: &Key| records.iter().any(|record| record.key == *name && was_used(record));
-    names.iter().filter(|name| !is_key(name)).collect()
 }
 
 /// Returns whether a key is held, paused or waited for.

@@ -49,7 +49,7 @@ fn the_runs_of_several_keys_are_listed_in_the_order_of_time(store: &Store) {
 }
 
 #[test]
-fn a_pattern_is_a_key_if_it_was_used_as_one_but_not_because_it_is_paused() {
+fn a_pattern_stays_a_pattern_if_it_is_paused_or_was_used_as_a_key() {
     let store = Store::new();
     let _holder = store.hold("job/a");
     assert!(store.run(&["pause", "job/*", "--for", "1h"]).status.success());
@@ -58,7 +58,9 @@ fn a_pattern_is_a_key_if_it_was_used_as_one_but_not_because_it_is_paused() {
     let status = store.run(&["status", "job/*"]);
     assert!(status.status.success() && status.stdout.contains("job/a  exclusive"), "{status:#?}");
     store.run(&["run", "j*", "--", "true"]).is(0, "", "");
-    assert_eq!(json(&store, "j*")["key"], "j*");
+    assert_eq!(rows(&store, &["j*"]), ["job/a held", "job/a paused", "j* exit 0"]);
+    store.run(&["run", "x*", "--", "true"]).is(0, "", "");
+    assert_eq!(json(&store, "x*")["keys"][0]["key"], "x*");
 }
 
 #[test]
