@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -26,6 +26,9 @@ pub(super) const VARIABLE: &str = "DLOCK_CONFIG";
 
 /// The config file of the machine.
 pub(super) const MACHINE: &str = "/etc/dlock.toml";
+
+/// The config file of a user, below the folder of all config files.
+const OF_USER: &str = "dlock/config.toml";
 
 /// The settings at the top level, and those of a named store.
 const SETTINGS: [&str; 9] =
@@ -120,6 +123,19 @@ impl File {
         Reader::new(path, text.contents.expose()).file(Setting::default(path.to_owned()))
     }
 
+    /// Reads the config file of the machine for a user whose own file names no store. Returns `None` if it does not exist.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 78 if the file cannot be read or is invalid, because it may name the store.
+    pub(super) fn read_fallback() -> Result<Option<Self>, ExitError> {
+        let path = Setting::default(PathBuf::from(MACHINE));
+        match secret_file::read(&path.value) {
+            Ok(text) => Self::read(&path, &text).map(Some),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(unreadable(&path.value, &error)),
+        }
+    }
+
     /// Reads the config file of the machine when another file is in use, because it may pin the store.
     ///
     /// A file that cannot be read is ignored.
@@ -159,8 +175,17 @@ impl File {
         self.path.value == Path::new(MACHINE) && self.pinned.as_ref().is_some_and(|line| line.value)
     }
 
+    /// Returns whether this is the file of a user that leaves the store to [`MACHINE`]. `name` is the name of a selected store.
+    ///
+    /// `DLOCK_CONFIG` may name the file, as it does for a nested run. That run may have another `HOME`.
+    pub(super) fn leaves_store_to_machine(&self, name: Option<&OsStr>) -> bool {
+        let is_of_user = self.path.value.ends_with(OF_USER) && !matches!(self.path.from, Origin::Flag(_));
+        let has_name = name.and_then(OsStr::to_str).is_some_and(|name| self.stores.contains_key(name));
+        is_of_user && self.store.is_none() && !has_name
+    }
+
     /// Returns whether the file is '/dev/null', which means that no config file is read.
-    pub(super) fn is_dev_null(&self) -> bool {
+    fn is_dev_null(&self) -> bool {
         pipe::is_null(&self.path.value)
     }
 
@@ -222,7 +247,7 @@ impl File {
 /// variable.
 pub(super) fn default_paths(var: impl Fn(&str) -> Option<OsString>) -> impl Iterator<Item = PathBuf> {
     let folder = absolute(var("XDG_CONFIG_HOME")).or_else(|| absolute(var("HOME")).map(|home| home.join(".config")));
-    folder.map(|folder| folder.join("dlock/config.toml")).into_iter().chain([MACHINE.into()])
+    folder.map(|folder| folder.join(OF_USER)).into_iter().chain([MACHINE.into()])
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> ExitError {

@@ -1,15 +1,16 @@
-//! Decides on the store from the config file that is in use and that of the machine, which may pin the store for all
-//! users.
+//! Decides on the store from the config file that is in use and that of the machine.
+//!
+//! The file of the machine has the store of each user whose own file names none. It may also pin the store for all users.
 
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::config_file::{File, MACHINE, VARIABLE};
 use super::origin::{Origin, Setting};
 use super::store::{self, StoreName, Variable};
-use crate::codes::{log_info, log_warn};
+use crate::codes::log_warn;
 use crate::exit::ExitError;
 use crate::store::StoreAddress;
 
@@ -20,6 +21,8 @@ const OTHERS_READ: u32 = 0o004;
 pub(super) struct Files {
     pub(super) read: Option<File>,
     machine: Option<File>,
+    /// Whether the file of the machine names the store in place of the user's file.
+    is_store_of_machine: bool,
 }
 
 impl Files {
@@ -32,10 +35,21 @@ impl Files {
         current_dir: &Path,
         store: Option<&Setting<StoreName>>,
     ) -> Result<Self, ExitError> {
-        let read = File::find(config, current_dir, store.is_none_or(|store| store.value.may_be_in_config()))?;
-        let has_other_file = read.as_ref().is_some_and(|file| file.path.value != Path::new(MACHINE));
-        let machine = if has_other_file { File::read_machine_file()? } else { None };
-        let files = Self { read, machine };
+        let name = store.and_then(|store| store.value.in_config());
+        let needs_store = store.is_none() || name.is_some();
+        let read = File::find(config, current_dir, needs_store)?;
+        let needs_machine = needs_store && read.as_ref().is_some_and(|file| file.leaves_store_to_machine(name));
+        let machine = match &read {
+            Some(_) if needs_machine => File::read_fallback()?,
+            Some(file) if file.path.value != Path::new(MACHINE) => File::read_machine_file()?,
+            _ => None,
+        };
+        let has_store = |file: &File| match name {
+            Some(name) => name.to_str().is_some_and(|name| file.stores.contains_key(name)),
+            None => file.store.is_some(),
+        };
+        let is_store_of_machine = needs_machine && machine.as_ref().is_some_and(has_store);
+        let files = Self { read, machine, is_store_of_machine };
         let is_unreadable = || fs::metadata(MACHINE).is_ok_and(|found| found.mode() & OTHERS_READ == 0);
         if files.pinning_file().is_some() && is_unreadable() {
             log_warn!(
@@ -47,8 +61,18 @@ impl Files {
     }
 
     /// Returns the file that pins the store for all users.
-    pub(super) fn pinning_file(&self) -> Option<&File> {
+    fn pinning_file(&self) -> Option<&File> {
         self.machine.as_ref().or(self.read.as_ref()).filter(|file| file.pins_store())
+    }
+
+    /// Returns the files whose `store_id` counts, in the order of their precedence.
+    pub(super) fn with_store_id(&self) -> impl Iterator<Item = &File> {
+        let is_left_to_machine = self.read.as_ref().is_some_and(|file| file.leaves_store_to_machine(None));
+        // An id that stands alone is meant for the store of a variable or a flag.
+        let counts = |file: &&File| {
+            self.is_store_of_machine || is_left_to_machine && file.store.is_none() && file.stores.is_empty()
+        };
+        self.read.iter().chain(self.machine.as_ref().filter(counts)).chain(self.pinning_file())
     }
 
     /// Returns the store to use, and the variables that tell the command about it.
@@ -66,29 +90,22 @@ impl Files {
     ) -> Result<(Setting<StoreAddress>, [Variable; 4]), ExitError> {
         let is_unnamed = named.is_none() && self.read.as_ref().is_none_or(|file| file.store.is_none());
         let pinning_file = self.pinning_file();
-        let source = pinning_file.filter(|_| is_unnamed).or(self.read.as_ref());
+        let fallback = self.machine.as_ref().filter(|_| self.is_store_of_machine);
+        let source = fallback.or(pinning_file.filter(|_| is_unnamed)).or(self.read.as_ref());
         let (store, [text, url_file]) = store::find(named, source, current_dir)?;
         if let Some(pinning_file) = pinning_file.filter(|file| must_match_pin && store.from != file.origin()) {
             store::check_pin(pinning_file, &store)?;
         }
+        // The file of the user leads the command to that of the machine again, and has its other settings. The copy of a pipe
+        // would not.
+        let leads_to_machine =
+            |file: &&File| fallback.is_some() && !file.is_empty() && file.child_path == file.path.value;
+        let source = self.read.as_ref().filter(leads_to_machine).or(source);
         // The command reads the file that named the store. A default file without settings is not passed on: dlock
         // reports such a file as an error if a variable names it.
         let source = source.filter(|file| file.path.from != Origin::Default || !file.is_empty());
         let path = source.map(|file| file.child_path.clone().into_os_string());
         let default = store::inheritable_default(&store, text.1.as_deref());
         Ok((store, [(VARIABLE, path), text, url_file, default]))
-    }
-
-    /// Returns the config file of the machine if its store is not used because another config file is in use.
-    pub(super) fn hidden(&self, store: &Setting<StoreAddress>) -> Option<PathBuf> {
-        let machine = self.machine.as_ref().filter(|file| file.store.is_some() && store.from == Origin::Default)?;
-        let read = self.read.as_ref().filter(|file| !file.is_dev_null())?;
-        let (hidden, read) = (machine.path.value.display(), read.path.value.display());
-        log_info!(
-            HiddenStore,
-            "'{hidden}' names a store, but dlock reads '{read}' instead; locking in {}",
-            store.value
-        );
-        Some(machine.path.value.clone())
     }
 }

@@ -30,8 +30,6 @@ pub(crate) struct Settings {
     pub(crate) default_by: Option<&'static str>,
     /// Whether the store has the locks of a CI job, by the variable `CI`.
     is_for_ci: bool,
-    /// The config file of the machine, if its store is not used because another config file is in use.
-    pub(crate) hidden: Option<PathBuf>,
     /// The ids of findings that the config file accepts, each with its path and line number.
     pub(crate) accept: Vec<(String, String)>,
     /// The names of the stores in the config file, if dlock uses the default directory nevertheless.
@@ -69,7 +67,6 @@ impl Settings {
             config: None,
             default_by: None,
             is_for_ci: false,
-            hidden: None,
             accept: Vec::new(),
             unused_stores: Vec::new(),
             store_id: None,
@@ -103,8 +100,7 @@ impl Settings {
             Origin::Default => Some(store::default_directory()?.1),
             _ => None,
         };
-        let hidden = files.hidden(&store);
-        let store_id = store_id::find(overrides, files.read.iter().chain(files.pinning_file()))?;
+        let store_id = store_id::find(overrides, files.with_store_id())?;
         let file = files.read;
         let in_file = |read: fn(&config_file::File) -> Option<Duration>| {
             let file = file.as_ref()?;
@@ -129,7 +125,6 @@ impl Settings {
             config,
             default_by,
             is_for_ci: is_for_locks && env::var_os("CI").is_some_and(|value| !value.is_empty()),
-            hidden,
             accept,
             unused_stores,
             store_id,
@@ -239,5 +234,17 @@ impl fmt::Debug for Settings {
         shown.field("store", store).field("store_timeout", store_timeout).field("config", config);
         shown.field("ttl", ttl).field("kill_after", kill_after);
         shown.finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Settings;
+
+    #[test]
+    fn the_debug_output_has_no_variable_of_the_command() {
+        let mut settings = Settings::defaults();
+        settings.handed_on[0] = ("DLOCK_STORE", Some("redis://:hunter2@host".into()));
+        assert!(!format!("{settings:?}").contains("hunter2"));
     }
 }

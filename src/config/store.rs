@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 
-use super::config_file::{Address, File, VARIABLE, is_name};
+use super::config_file::{Address, File, MACHINE, VARIABLE, is_name};
 use super::origin::{Origin, Setting};
 use super::spelling::hint;
 use super::{Overrides, absolute, config, directory, pipe, secret_file};
@@ -36,9 +36,12 @@ pub(super) enum StoreName {
 }
 
 impl StoreName {
-    /// Returns whether the name may have to be looked up in the config file.
-    pub(super) fn may_be_in_config(&self) -> bool {
-        matches!(self, Self::Text(text) if !text.as_encoded_bytes().contains(&b':'))
+    /// Returns the text if it is no URL, so that it may be the name of a store in a config file.
+    pub(super) fn in_config(&self) -> Option<&OsStr> {
+        match self {
+            Self::Text(text) if !text.as_encoded_bytes().contains(&b':') => Some(text),
+            Self::Text(_) | Self::File(_) => None,
+        }
     }
 }
 
@@ -121,8 +124,13 @@ pub(super) fn read_again(for_command: &[Variable]) -> Result<StoreAddress, ExitE
     if let Some(path) = value(FILE_VARIABLE) {
         return from_file(Path::new(path));
     }
-    let file = value(VARIABLE).map(|path| File::read_again(Path::new(path))).transpose()?;
-    match (value(URL_VARIABLE), &file) {
+    let mut file = value(VARIABLE).map(|path| File::read_again(Path::new(path))).transpose()?;
+    let text = value(URL_VARIABLE);
+    let is_url = text.is_some_and(|text| text.as_encoded_bytes().contains(&b':'));
+    if !is_url && file.as_ref().is_some_and(|file| file.leaves_store_to_machine(text)) {
+        file = Some(File::read_again(Path::new(MACHINE))?);
+    }
+    match (text, &file) {
         // Its paths are absolute.
         (Some(text), _) => Ok(resolve(text, URL_VARIABLE, file.as_ref(), Path::new("/"))?.0),
         (None, Some(file)) => from_config(file),

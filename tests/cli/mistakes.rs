@@ -197,23 +197,41 @@ fn on_a_machine(store: &Store, script: &str) -> Option<Done> {
 }
 
 #[test]
-fn doctor_finds_a_machine_store_hidden_by_the_user_config() {
+fn the_machine_config_has_the_store_and_its_id_if_the_user_config_names_no_store() {
     let store = Store::new();
-    write(&store, "etc/dlock.toml", "store = 'LOCKS'");
-    let Some(done) = on_a_machine(&store, "\"$1\" doctor --json") else { return };
-    assert_eq!(done.status.code(), Some(1), "{done:#?}");
-    let hidden = report(&done);
-    let hidden = finding(&hidden, "hidden-store").expect("it is found");
-    assert!(
-        hidden["what"].as_str().is_some_and(|what| what.starts_with("'/etc/dlock.toml' names a store")),
-        "{hidden}"
+    let id = store.run(&["setup"]).store_id().to_owned();
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    let fence = store.run(&["fence", "k"]).stdout;
+    let config = format!(
+        "store = 'team'
+store_id = '{id}'
+[stores.team]
+url = 'LOCKS'"
     );
-    let verbose = on_a_machine(&store, "\"$1\" -v fence k").expect("as before");
-    verbose.says(0, &["'/etc/dlock.toml' names a store, but dlock reads '", "config.toml' instead"]);
-    on_a_machine(&store, "\"$1\" fence no-such-key").expect("as before").is(0, "0\n", "");
-    // There is no such finding if the user names a store.
-    let named = on_a_machine(&store, "DLOCK_STORE=file:$PWD/x \"$1\" doctor --json").expect("as before");
-    assert!(finding(&report(&named), "hidden-store").is_none(), "{named:#?}");
+    write(&store, "etc/dlock.toml", &config);
+    let Some(done) = on_a_machine(&store, "\"$1\" fence k") else { return };
+    done.is(0, &fence, "");
+    let run = |script: &str| on_a_machine(&store, script).expect("as before");
+    run("\"$1\" -S team fence k").is(0, &fence, "");
+    run("DLOCK_CONFIG=$HOME/.config/dlock/config.toml \"$1\" fence k").is(0, &fence, "");
+    run(": >$HOME/.config/dlock/config.toml; \"$1\" run outer -- \"$1\" fence k").is(0, &fence, "");
+    assert!(finding(&report(&run("\"$1\" doctor --json")), "hidden-store").is_none());
+    // A nested run has the store of the machine and the settings of the user, also with another home.
+    run("\"$1\" run outer -- env HOME=/ \"$1\" fence k").is(0, &fence, "");
+    run("\"$1\" run outer -- \"$1\" run -k 19 k -- true").says(64, &["the ttl of 20s"]);
+    // Another store needs no id, and a file that is named on purpose stands alone.
+    run("\"$1\" -S file:other run k -- true").is(0, "", "");
+    for line in ["\"$1\" --config $HOME/.config/dlock/config.toml", "DLOCK_CONFIG=/dev/null \"$1\""] {
+        let alone = report(&run(&format!("{line} doctor --json")));
+        assert!(!alone.to_string().contains(store.url()), "{alone}");
+    }
+
+    write(&store, "etc/dlock.toml", &config.replace(&id, "other"));
+    run("\"$1\" fence k").says(78, &["not 'other'"]);
+    write(&store, "etc/dlock.toml", "store_id = 'other'");
+    run(&format!("\"$1\" -S {} fence k", store.url())).says(78, &["not 'other'"]);
+    write(&store, "etc/dlock.toml", "store = 3");
+    run("\"$1\" fence k").says(78, &["'/etc/dlock.toml' line 1: 'store' must be a string"]);
 }
 
 #[test]
@@ -249,7 +267,7 @@ fn every_user_uses_the_store_pinned_in_the_machine_config() {
     run("\"$1\" fence k").says(78, &["'/etc/dlock.toml' line 1: 'pinned' needs 'store'"]);
     // Without a valid pin, a mistake in a file that is not read does no harm.
     write(&store, "etc/dlock.toml", "store = 3");
-    run("\"$1\" fence no-such-key").is(0, "0\n", "");
+    run("\"$1\" -S file:x fence k").is(0, "0\n", "");
 }
 
 #[test]

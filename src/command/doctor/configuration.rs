@@ -10,20 +10,7 @@ const BOTH_RUN: &str = "jobs that use different stores do not lock each other ou
 
 /// Checks the files and variables that determine the store.
 pub(in crate::command) fn findings(settings: &Settings) -> Vec<Finding> {
-    let hidden = settings.hidden.as_ref().zip(settings.config.as_ref()).map(|(hidden, config)| {
-        let (hidden, read) = (hidden.display(), config.value.display());
-        Finding::warning(
-            FindingId::HiddenStore,
-            format!("'{hidden}' names a store, but dlock reads '{read}' instead, which names none"),
-            BOTH_RUN,
-            format!(
-                "copy 'store' from '{hidden}' to '{read}', or set 'pinned = true' in '{hidden}' to use its store for \
-                 all users"
-            ),
-        )
-    });
-    let hidden = hidden.or_else(|| unused_stores(settings));
-    hidden.into_iter().chain(overlooked(settings)).chain(custom_state_home(settings)).collect()
+    unused_stores(settings).into_iter().chain(overlooked(settings)).chain(custom_state_home(settings)).collect()
 }
 
 /// Returns a finding if the config file defines stores, but chooses none of them.
