@@ -10,7 +10,7 @@ use crate::support::{DLOCK, command, finish};
 
 /// The released subcommands.
 const VERBS: &str = "run status unlock pause resume fence acquire renew release check guard history metrics doctor setup \
-                     keys completions man wait overdue forget jobs cron prune";
+                     keys completions man wait overdue forget jobs cron prune dismiss hosts";
 
 #[test(ci)]
 fn the_command_lines_are_those_of_the_released_version() {
@@ -53,8 +53,8 @@ fn each_released_flag_is_tested_in_a_command_line() {
 
 /// A script that prints a JSON document of each kind: for a key that is held and waited for, for a key in its minimum
 /// hold time, for pauses, refusals and successes, for schedules, builds and owners, for runs, for attempts and
-/// replacements, for jobs and their months, for stopped and skipped jobs, for a crontab, for old keys, and for a store
-/// with an id.
+/// replacements, for jobs and their months, for stopped and skipped jobs, for a crontab and its hosts, for a
+/// dismissal, for old keys, and for a store with an id.
 const DOCUMENTS: &str = "
     dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
     dlock acquire --json --note n held
@@ -116,17 +116,22 @@ const DOCUMENTS: &str = "
     dlock status --json stopped
     dlock run -n skipped --also cooling -- true
     dlock jobs --json skipped
-    printf 'DLOCK_ALARM=true\\n# dlock: late --attempts 2 --retry-after 0\\n@yearly echo out; false\\n' >tab
+    printf 'DLOCK_HOSTS=shop 2\\nDLOCK_ALARM=true\\n# dlock: late --attempts 2 --retry-after 0\\n@yearly echo out; false\\n' >tab
     dlock cron tab --log-format json >log 2>&1 &
-    until grep -q alarm-sent log; do sleep 0.01; done; kill $!; wait
+    until grep -q alarm-sent log && dlock hosts | grep -q running; do sleep 0.01; done
+    dlock hosts --json; kill $!; wait
     for code in loaded job-started job-output job-failed alarm-sent stopping; do grep -m 1 $code log; done
+    dlock dismiss late --yes --note n
+    dlock history --json late
+    dlock status --json late
+    dlock jobs --json late
     dlock run unused -- false
     dlock prune '*' --unused-for 0s --yes --json
     DLOCK_STORE_ID=$(dlock setup) dlock doctor --json
 ";
 
 /// The number of documents that this script prints.
-const DOCUMENT_COUNT: usize = 59;
+const DOCUMENT_COUNT: usize = 63;
 
 /// The fields whose values are fixed words.
 const WORDS: [&str; 10] = ["code", "event", "id", "level", "mode", "outcome", "reason", "result", "severity", "state"];

@@ -275,6 +275,38 @@ const LINES_0_6_0: &[(i32, &str)] = &[
     (0, "dlock run --sequence 7 k -- false; dlock prune k --unused-for 0s --build-numbers --yes | grep 'deleted 1'"),
 ];
 
+/// Lines for what version 0.7.0 has added or changed.
+const LINES_0_7_0: &[(i32, &str)] = &[
+    // Crontabs.
+    (0, "echo '@yearly app true' | dlock cron - --add-names --user app | dlock cron - --dry-run"),
+    (
+        0,
+        "printf '%s\\n' 'DLOCK_HOSTS=shop 3' DLOCK_ALARM=true DLOCK_RECOVERY=true '# dlock: k --alarm-after 1h' '~ 3 * * * true' \
+             '# dlock: each --overlap' '* * * * * true' '# dlock: last' '0 3 * * 5-6L true' | dlock cron - --dry-run",
+    ),
+    (
+        0,
+        "printf '%s\\n' 'DLOCK_ALARM=echo $DLOCK_SUMMARY >sent' '# dlock: k' '@yearly true' >tab
+         dlock cron tab --test-alarm && test -s sent",
+    ),
+    // Hosts.
+    (
+        0,
+        "printf '%s\\n' 'DLOCK_HOSTS=shop 1' '# dlock: k' '@yearly true' >tab; dlock cron tab &
+         until dlock hosts shop --json | grep -q running; do sleep 0.01; done
+         kill $! && wait $! && dlock hosts && dlock hosts shop --forget",
+    ),
+    (1, "dlock hosts shop"),
+    // Maintenance.
+    (0, "dlock run --schedule @yearly k -- false; dlock dismiss k --yes --note n && dlock overdue --grace 0"),
+    (1, "dlock dismiss 'k*' --yes"),
+    (0, "dlock run k -- true && dlock pause k --for 1h --wait 1m"),
+    (75, "dlock acquire --ttl 1m k >id && dlock pause k --for 1h -w 0"),
+    (0, "dlock run a -- true && dlock run b -- true && dlock forget a b --yes"),
+    (0, "dlock run k -- true && dlock prune k --unused-for 0s --successes --yes | grep 'deleted 1'"),
+    (0, "dlock man dismiss && dlock man hosts"),
+];
+
 /// Lines that need a kind of store, with its feature. Their sockets are missing in the directory of the test.
 const SERVER_LINES: &[(bool, i32, &str)] = &[
     (cfg!(feature = "redis"), 69, "dlock -S unix://$PWD/socket --store-timeout 0.1 run k -- true"),
@@ -307,6 +339,7 @@ pub(super) fn lines() -> impl Iterator<Item = (i32, &'static str)> {
         .chain(LINES_0_4_0)
         .chain(LINES_0_5_0)
         .chain(LINES_0_6_0)
+        .chain(LINES_0_7_0)
         .copied()
         .chain(servers)
 }

@@ -4,7 +4,8 @@
 //! had waiters, and one was in its minimum hold time. Since 0.2.0 there are also pauses, successes, refusals and a long
 //! queue, and since 0.3.0 schedules, build numbers, owners and a keeper. Since 0.4.0 there are attempts, replacements and
 //! the id of the store, and since 0.5.0 a month of counts. Since 0.6.0 there are the jobs of a crontab, with an alarm and
-//! changed schedules. Each dump also contains what the released binary printed then.
+//! changed schedules, and since 0.7.0 a dismissal and the reports of hosts.
+//! Each dump also contains what the released binary printed then.
 
 mod crontab;
 mod dump;
@@ -25,7 +26,7 @@ use self::dump::{Clients, Dump, items, text};
 use crate::support::{Store, finish};
 
 /// The latest released version.
-const LATEST: &str = "0.6.0";
+const LATEST: &str = "0.7.0";
 
 /// The dumps of all kinds of store.
 const DUMPS: &[&Dump] = &[
@@ -368,6 +369,14 @@ fn reads_all_of_0_6_0(dump: &Dump) {
     restored.check_what_0_5_0_has(dump);
 }
 
+fn reads_all_of_0_7_0(dump: &Dump) {
+    let Some(restored) = Restored::new("0.7.0", dump) else { return };
+    restored.check_hosts();
+    restored.check_dismissal();
+    restored.check_crontab();
+    restored.check_what_0_5_0_has(dump);
+}
+
 #[test(quick(file, redis), ci(file, redis, postgres, nats, etcd))]
 fn what_version_0_1_0_stored_opens_whole(kind: &str) {
     reads_all_of_0_1_0(dump_of(kind));
@@ -426,6 +435,16 @@ fn what_version_0_6_0_stored_opens_whole(kind: &str) {
 #[test]
 fn what_version_0_6_0_stored_opens_whole_in_another_boot() {
     reads_all_of_0_6_0(&file::FILE_OF_ANOTHER_BOOT);
+}
+
+#[test(quick(file, redis), ci(each_kind))]
+fn what_version_0_7_0_stored_opens_whole(kind: &str) {
+    reads_all_of_0_7_0(dump_of(kind));
+}
+
+#[test]
+fn what_version_0_7_0_stored_opens_whole_in_another_boot() {
+    reads_all_of_0_7_0(&file::FILE_OF_ANOTHER_BOOT);
 }
 
 /// Checks that records of a newer version are reported. They must not be shown as free keys or as a sound store.

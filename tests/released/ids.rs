@@ -39,6 +39,9 @@ const MESSAGE_CODES_0_6_0: &str = "\
     job-succeeded job-failed job-removed alarm-sent alarm-failed record-lost store-back stopping";
 const FINDING_IDS_0_6_0: &str = "old-keys shared-file-system foreign-keys directory-delegations";
 
+/// The codes that version 0.7.0 has added.
+const MESSAGE_CODES_0_7_0: &str = "job-runs-on left-out head-start dismissed starts-again other-command not-reported";
+
 /// Checks that each of the `released` words is among the `known` ones.
 #[track_caller]
 fn assert_all_known(released: &str, known: &[&str]) {
@@ -49,7 +52,7 @@ fn assert_all_known(released: &str, known: &[&str]) {
 #[test]
 fn all_released_message_codes_still_exist() {
     let defined = stable_ids(include_str!("../../src/codes/message_code.rs"));
-    for released in [MESSAGE_CODES, MESSAGE_CODES_0_5_0, MESSAGE_CODES_0_6_0] {
+    for released in [MESSAGE_CODES, MESSAGE_CODES_0_5_0, MESSAGE_CODES_0_6_0, MESSAGE_CODES_0_7_0] {
         assert_all_known(released, &defined);
     }
 }

@@ -1,5 +1,5 @@
 //! Compatibility with the releases 0.1.0 (commit e6c9f06), 0.2.0 (d865ae4), 0.3.0 (17a34f8), 0.4.0 (1f495ab),
-//! 0.5.0 (dc09f29) and 0.6.0 (dbe2ec7): their data and their command lines.
+//! 0.5.0 (dc09f29), 0.6.0 (dbe2ec7) and 0.7.0 (7f3bac6): their data and their command lines.
 //!
 //! Only `binary` and `versions` need the binary of the latest release. `tests/run --ci` builds it.
 //! `tests/run --all released` runs the tests of that release against the new binary.

@@ -9,6 +9,8 @@
 //! | `cron/new` | A loop has only stored its schedule. |
 //! | `cron/shifted` | It has succeeded. Then a loop has moved it to a later hour, which was still to come. |
 //! | `cron/unalarmed` | It has used up its attempts in a crontab without an alarm. |
+//!
+//! Since 0.7.0, a user has given up the failed job `cron/dismissed`, and two loops have reported for the group `shop`.
 
 use std::fs;
 
@@ -99,6 +101,31 @@ impl Release<'_> {
         running.stop();
     }
 
+    /// Dismisses a failed job. Returns what `dlock history --json` prints for that dismissal.
+    pub(super) fn write_dismissal(&self) -> Value {
+        self.run_line(1, "cron/dismissed", "@yearly", "false");
+        self.run(0, &["dismiss", "cron/dismissed", "--yes", "--note", "INC-4"]);
+        self.json(&["history", "--json", "cron/dismissed"])["dismissals"].take()
+    }
+
+    /// Lets one loop report and end, and kills a second loop after its report. Returns what `dlock hosts --json` prints.
+    pub(super) fn write_hosts(&self) -> Value {
+        let group = || self.json(&["hosts", "--json"])["groups"][0].take();
+        let start = || {
+            let lines = ["DLOCK_HOSTS=shop 2\n".into(), yearly_job("cron/reported", "true")];
+            let running = start_loop(self.store, self.binary, &lines);
+            self.await_schedule("cron/reported", "@yearly");
+            wait_for("the report", || group()["hosts"] == 1);
+            running
+        };
+        start().stop();
+        drop(start());
+        let mut group = group();
+        // This field follows from the end of the lease, which is later in a restored store.
+        group["loops"][0].as_object_mut().expect("a loop").remove("last_report");
+        group
+    }
+
     /// Returns what `dlock status --json` prints for the jobs.
     pub(super) fn status_of_crontab(&self) -> Value {
         let status = self.run(1, &[&["status", "--json"], &KEYS[..]].concat());
@@ -115,6 +142,29 @@ impl Release<'_> {
 }
 
 impl Restored {
+    /// Checks that the report of the killed loop counts, and that a loop of this version joins its group.
+    pub(super) fn check_hosts(&self) {
+        let group = || self.json(&["hosts", "--json"])["groups"][0].take();
+        let (before, now) = (&self.told["hosts"], group());
+        assert!(items(&before["loops"]).len() == 1 && contains_all(&now, before), "{before:#} {now:#}");
+        let lines = ["DLOCK_HOSTS=shop 2\n".into(), yearly_job("cron/reported", "true")];
+        let running = start_loop(&self.store, DLOCK.path(), &lines);
+        wait_for("the report of this version", || items(&group()["loops"]).len() == 2);
+        let now = group();
+        assert!(items(&now["loops"]).iter().all(|running| running["differs"] == false), "{now:#}");
+        running.stop();
+    }
+
+    /// Checks that the dismissed job is not due, and that its history names the user.
+    pub(super) fn check_dismissal(&self) {
+        let before = &self.told["dismissed"];
+        let now = self.json(&["history", "--json", "cron/dismissed"]);
+        assert!(items(before).len() == 1 && contains_all(&now["dismissals"], before), "{before:#} {now:#}");
+        assert_eq!(self.json(&["jobs", "--json", "cron/dismissed"])["jobs"][0]["state"], "dismissed");
+        let line = [&["run", "cron/dismissed"], &YEARLY[..], &["--", "true"]].concat();
+        self.store.run(&line).says(75, &["'cron/dismissed' was dismissed by ", "INC-4"]);
+    }
+
     /// Checks when the jobs are due, and that no run and no alarm comes twice. Afterwards, the jobs are forgotten.
     pub(super) fn check_crontab(&self) {
         let before = &self.told["crontab"];

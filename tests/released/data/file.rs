@@ -123,7 +123,7 @@ fn attend(file: &File, record: &Value) {
 /// The times in a restored page are new, and so are its checksums. They must be those that a release would have written.
 #[test]
 fn restored_pages_have_the_checksums_of_the_released_versions() {
-    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
+    for version in ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
         for page in items(&super::read(version, &FILE)["kept"]) {
             let mut slot = slot_of(page);
             set_checksums(&mut slot);

@@ -75,11 +75,13 @@ impl Release<'_> {
         self.write_pauses();
         self.write_jobs();
         self.write_attempts();
+        let dismissed = self.write_dismissal();
+        let hosts = self.write_hosts();
         let queue_lease = self.run(0, &["acquire", "--ttl", LONG, "queue"]);
         let _steps = self.start_pipelines();
         let (stopping_lease, _builds) = self.start_replacements();
         let _clients = self.start_clients(dump.queue);
-        let json = |args: &[&str]| serde_json::from_str::<Value>(&self.run(0, args)).expect("JSON");
+        let json = |args: &[&str]| self.json(args);
         let mut status = json(&["status", "--json"]);
         let keys = status["keys"].as_array_mut().expect("the status lists keys");
         let long = keys.iter_mut().find(|key| key["key"] == "queue").expect("the key is held");
@@ -106,6 +108,7 @@ impl Release<'_> {
             "lease": lease.trim(), "queue_lease": queue_lease.trim(), "status": status, "history": history, "jobs": jobs,
             "limited_jobs": limited_jobs, "stopping_lease": stopping_lease, "store_id": store_id.trim(),
             "month": month, "table_of_jobs": table_of_jobs, "crontab": self.status_of_crontab(),
+            "dismissed": dismissed, "hosts": hosts,
         });
         let kept = (dump.save)(self.store);
         assert!(
@@ -235,6 +238,10 @@ impl Release<'_> {
             self.store.await_waiting("queue", count);
         }
         clients
+    }
+
+    pub(super) fn json(&self, args: &[&str]) -> Value {
+        serde_json::from_str(&self.run(0, args)).expect("JSON")
     }
 
     /// Runs the binary as a user behind sudo, checks its exit code, and returns its stdout.
