@@ -398,7 +398,7 @@ impl Record {
             let (kind, end) = match (was_cooling, is_timed) {
                 (true, _) => (EventKind::Cooled, holder.hold_until),
                 (false, true) => (EventKind::Expired, last_until),
-                (false, false) => (EventKind::Expired, last_until.max(Some(self.latest_death()))),
+                (false, false) => (EventKind::Expired, last_until.max(Some(self.time_of_death(clock)))),
             };
             // The lease may have ended long before this operation notices it.
             let end = end.unwrap_or(now).min(now);

@@ -16,6 +16,11 @@ pub trait Clock {
     ///
     /// This is only called for levels and waiters that do not expire by time.
     fn attends(&self, ticket: Ticket, role: Role) -> bool;
+
+    /// Returns the last time at which the store knows the holders to have been alive, or `None` if it keeps no such time.
+    fn last_sign_of_life(&self) -> Option<Timestamp> {
+        None
+    }
 }
 
 /// A clock that stands still, for stores in which everything expires by time.

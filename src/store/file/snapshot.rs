@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
+use std::time::UNIX_EPOCH;
 
 use super::directory::Kind;
 use super::format::{self, Content, IN_NAMESPACE, Page};
@@ -67,6 +68,12 @@ impl Clock for Snapshot<'_> {
         let byte = lock::queue_byte(ticket) + u64::from(role == Role::Holding);
         // If the lock cannot be checked, the level counts as alive.
         lock::is_locked(self.file, &(byte..byte + 1)).unwrap_or(true)
+    }
+
+    /// Returns the time stamp of the file. Each write removes the dead holders, so the others were alive then.
+    fn last_sign_of_life(&self) -> Option<Timestamp> {
+        let written = self.file.metadata().and_then(|file| file.modified()).ok()?;
+        Some(Timestamp::default().after(written.duration_since(UNIX_EPOCH).ok()?))
     }
 }
 

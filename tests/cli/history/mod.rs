@@ -142,6 +142,22 @@ fn history_shows_a_killed_holder_as_expired(store: &Store) {
     }
 }
 
+#[test]
+fn in_a_directory_a_killed_run_ends_with_its_command_however_late_that_is_noticed() {
+    let store = Store::new();
+    let script = "trap 'sleep 0.3; exit' TERM; echo ready; sleep 600 & wait";
+    let holder = store.holding("k", &[], script);
+    holder.signal(Signal::SIGKILL);
+    holder.finish().died_of(Signal::SIGKILL);
+    wait_for("the end of its lease", || store.status("k")["held"] == false);
+    let end = || json(&store, "k")["events"][1].clone();
+    let first = end();
+    assert!(first["held_ms"].as_u64() >= Some(250), "{first}");
+    assert_eq!(end(), first);
+    store.run(&["run", "k", "--", "true"]).is(0, "", "");
+    assert_eq!(end(), first);
+}
+
 #[test(quick(file, redis), all(each_kind, quorum))]
 fn history_shows_current_holders_and_cooling_keys(store: &Store) {
     let holder = store.hold("k");
