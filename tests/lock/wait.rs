@@ -102,5 +102,5 @@ fn a_pattern_is_free_when_all_its_keys_are(store: &Store) {
     second.finish().is(0, "", "");
     waiter.finish().is(0, "", "");
     store.run(&["run", "o*", "--", "true"]).is(0, "", "");
-    store.run(&["wait", "o*", "-w", "0"]).is(0, "", "");
+    store.run(&["wait", "o*", "-w", "0"]).says(75, &["'other' is held by"]);
 }

@@ -5,6 +5,7 @@ use std::fs;
 use serde_json::Value;
 
 use super::json;
+use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, finish};
 
@@ -60,7 +61,8 @@ fn a_pattern_stays_a_pattern_if_it_is_paused_or_was_used_as_a_key() {
     store.run(&["run", "j*", "--", "true"]).is(0, "", "");
     assert_eq!(rows(&store, &["j*"]), ["job/a held", "job/a paused", "j* exit 0"]);
     store.run(&["run", "x*", "--", "true"]).is(0, "", "");
-    assert_eq!(json(&store, "x*")["keys"][0]["key"], "x*");
+    let report = assert_schema("history-keys", &store.run(&["history", "--json", "x*"]).stdout);
+    assert_eq!(report["keys"][0]["key"], "x*");
 }
 
 #[test]
