@@ -52,7 +52,7 @@ pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global
         }
     }
     if line_for_sh(&run.command).is_some_and(redirects_like_bash) {
-        let message = "the command has '&>', at which /bin/sh may start the job in the background, outside the lock; write \
+        let message = "the command has '&>', at which /bin/sh may start the job in the background, and lose its exit code; write \
                        '>FILE 2>&1' or '>>FILE 2>&1'";
         slips.push(Slip::new(MessageCode::OddCommand, message.into()));
     }

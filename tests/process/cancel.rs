@@ -60,7 +60,7 @@ fn a_signal_ends_each_verb_that_waits_as_process_1() {
     let holder = store.holding("k", &["--ttl", "5m", "-k", "3m"], "trap '' TERM; echo ready; cat");
     let verbs: [&[&str]; 5] = [
         &["wait", "k"],
-        &["acquire", "k"],
+        &["acquire", "k", "--ttl=30s"],
         &["run", "k", "--", "true"],
         &["status", "--watch"],
         &["unlock", "--yes", "k"],

@@ -11,7 +11,9 @@ use nix::sys::signal::Signal::{
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
-use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, has, skipped, state, wait_for};
+use crate::support::{
+    DLOCK, Done, Running, Store, child_of, children_of, command, finish, has, skipped, state, wait_for,
+};
 
 /// The signals that dlock forwards and that kill a command by default.
 const TERMINATING: [Signal; 6] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGINT];
@@ -59,6 +61,13 @@ fn listening(command: &mut Command) -> (Running, Pid) {
 pub(super) fn listener_of(dlock: &mut Running) -> Pid {
     let line = dlock.read_line().expect("the listener writes its process id");
     Pid::from_raw(line.parse().unwrap_or_else(|_| panic!("{line}")))
+}
+
+/// Waits for the second child of the guardian, which tells it of the signals to the process group.
+pub(super) fn witness_of(dlock: &Running) -> Pid {
+    let guardian = child_of(dlock.pid().as_raw());
+    wait_for("the witness", || children_of(guardian).len() > 1);
+    Pid::from_raw(children_of(guardian)[1])
 }
 
 /// Ends a listener, and checks that dlock exits with 0.
@@ -135,7 +144,7 @@ fn a_sender_that_signals_every_process_reaches_the_command_once() {
     }
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
-    let [a, b, c] = [dlock.pid(), Pid::from_raw(child_of(dlock.pid().as_raw())), listener];
+    let [a, b, c] = [dlock.pid(), witness_of(&dlock), listener];
     for order in [[a, b, c], [a, c, b], [b, a, c], [b, c, a], [c, a, b], [c, b, a]] {
         for pause in [0, 1, 8] {
             for process in order {
@@ -160,8 +169,9 @@ fn a_guardian_that_was_stopped_still_waits_for_its_copy_of_a_signal() {
     let store = Store::new();
     let (mut dlock, listener) = listening(&mut job(&store, &["perl", "-e", LISTENER]));
     let guardian = Pid::from_raw(child_of(dlock.pid().as_raw()));
+    let witness = witness_of(&dlock);
     let steps = [(guardian, Signal::SIGSTOP, 10), (dlock.pid(), SIGTERM, 100), (guardian, SIGCONT, 8)];
-    for (process, signal, pause) in steps.into_iter().chain([(guardian, SIGTERM, 0), (listener, SIGTERM, 0)]) {
+    for (process, signal, pause) in steps.into_iter().chain([(witness, SIGTERM, 0), (listener, SIGTERM, 0)]) {
         kill(process, signal).expect("it lives");
         sleep(Duration::from_millis(pause));
     }

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal::{SIGALRM, SIGCONT, SIGHUP, SIGINT, SIGTERM};
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
-use super::signals::{LISTENER, listener_of};
+use super::signals::{LISTENER, listener_of, witness_of};
 use crate::support::{DLOCK, Running, Store, child_of, has, state, wait_for};
 
 /// A script that waits for a listener, and dies of SIGTERM.
@@ -16,7 +16,7 @@ const SCRIPT: &str = r#"perl -e "$0"; :"#;
 /// A run of a script whose step is a listener.
 struct Job {
     dlock: Running,
-    guardian: Pid,
+    witness: Pid,
     shell: Pid,
     step: Pid,
 }
@@ -33,7 +33,7 @@ impl Job {
         let tick = || fs::read_to_string("/proc/uptime").expect("/proc is there").split(' ').next().map(String::from);
         let started = tick();
         wait_for("the next clock tick", || tick() != started);
-        Self { dlock, guardian, shell, step }
+        Self { witness: witness_of(&dlock), dlock, shell, step }
     }
 
     /// Returns the signals that the step gets until the SIGCONT that ends a stop, and ends the step.
@@ -71,7 +71,7 @@ fn sigterm_to_every_process_reaches_the_step_of_a_script_once() {
         kill(job.step, SIGTERM).expect("the step lives");
         job.dlock.await_line("SIGTERM");
         for index in order {
-            kill([job.dlock.pid(), job.guardian, job.shell][index], SIGTERM).expect("it lives");
+            kill([job.dlock.pid(), job.witness, job.shell][index], SIGTERM).expect("it lives");
         }
         assert_eq!(job.signals_of_stop(), [""; 0], "{order:?}");
     }

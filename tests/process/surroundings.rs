@@ -38,8 +38,8 @@ fn a_run_that_waits_for_its_own_command_is_recognised_without_variables(store: &
         finish(&mut store.dlock(&args))
     };
     run(&[]).says(75, &["'k' is held by", "that run waits for this command", "DLOCK_HELD"]);
-    // A job in the background can outlive the run.
-    let job = format!("env -i '{DLOCK}' -S '{}' run k -- sh -c 'echo in >got' 2>said", store.url());
+    // A daemon can outlive the run.
+    let job = format!("env -i '{DLOCK}' -S '{}' run k -- sh -c 'echo in >got' >said 2>&1", store.url());
     let script = format!("{job} & until [ -s said ]; do sleep 0.02; done");
     finish(store.dlock(&["run", "k", "--", "sh", "-c", &script]).current_dir(store.dir.path())).is(0, "", "");
     wait_for("the job to get the key", || fs::read_to_string(store.path("got")).is_ok_and(|got| got == "in\n"));

@@ -25,17 +25,14 @@ impl Slips {
         if memmem::find(command, b" &2>").is_some() && found.iter().all(|slip| slip.code != MessageCode::OddCommand) {
             self.add(
                 entry.line,
-                "the command has '&2>', which starts it in the background, outside the lock; write '2>'",
+                "the command has '&2>', which starts it in the background, so the job never fails; write '2>'",
             );
         }
         for slip in found {
             self.add(entry.line, slip.message);
         }
         if command.ends_with(b"&") && !command.ends_with(b"\\&") && !run.wait_for_background {
-            self.add(
-                entry.line,
-                "the command ends with '&', so it runs outside the lock and never fails; remove the '&'",
-            );
+            self.add(entry.line, "the command ends with '&', so the job never fails; remove the '&'");
         }
         let has = |words: &str| memmem::find(command, words.as_bytes()).is_some();
         if has("dlock run") && (has("--schedule") || has("--once-per")) {

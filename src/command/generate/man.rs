@@ -31,17 +31,20 @@ pub(super) const DLOCK: Page = Page {
 
 const RUN: Page = Page {
     about: &[
-        "Acquires the lock KEY, runs CMD, and releases the lock when CMD ends. Only -c starts a shell, which is \
-         /bin/sh whatever SHELL says. CMD uses dlock's stdin, stdout and stderr. CMD finds the name of the lock, the id \
-         of its lease and its fencing token in DLOCK_KEY, DLOCK_LEASE and DLOCK_FENCE. A dlock run of the same KEY \
-         inside CMD does not wait: it enters the lock again. The options -x, -e, -o, --exclusive, --close, --nb, \
-         --nonblocking and --timeout of flock(1) are accepted, too.",
+        "Acquires the lock KEY, runs CMD, and releases the lock when CMD and its background work have ended. Only -c \
+         starts a shell, which is /bin/sh whatever SHELL says. CMD uses dlock's stdin, stdout and stderr. CMD finds \
+         the name of the lock, the id of its lease and its fencing token in DLOCK_KEY, DLOCK_LEASE and DLOCK_FENCE. \
+         A dlock run of the same KEY inside CMD does not wait: it enters the lock again. Parallel nested runs take \
+         turns unless they are shared. The options -x, -e, --exclusive, --nb, --nonblocking and --timeout of \
+         flock(1) are accepted, too.",
         "dlock passes signals to CMD, and exits as CMD does. If the lock is lost or revoked, or after --max-run, dlock \
          stops CMD and all processes that it started: with SIGTERM first, and with SIGKILL after --kill-after. If \
-         dlock itself is killed, these processes are killed before another holder gets KEY. Background processes that \
-         CMD leaves behind when it ends by itself keep running. With --wait-for-background, dlock waits for them and \
-         treats them like CMD. If dlock receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, it records no success, even if \
-         CMD exits with 0.",
+         dlock itself is killed, these processes are killed before another holder gets KEY. If dlock receives SIGTERM, \
+         SIGHUP, SIGINT or SIGQUIT, it records no success, even if CMD exits with 0. When CMD has exited, dlock then \
+         stops the processes that were in its session at the signal.",
+        "A process that CMD leaves behind is background work while it is in the session of CMD, and still has the \
+         stdout or stderr of dlock. All others are daemons, and keep running. With -o, dlock waits for no such \
+         process. With --wait-for-background, it also waits for daemons, and treats them all like CMD.",
         "dlock-cron(1) is the way to run scheduled jobs. --schedule is for a line that must stay with cron or a timer, \
          which should start dlock every ten minutes. It says when the job is due, in the five fields of crontab(5). A \
          run counts for the most recent scheduled time, which CMD finds in DLOCK_SCHEDULED. dlock skips the run if the \
@@ -59,8 +62,8 @@ const RUN: Page = Page {
          --attempts, --start-within, --retry-after and --replace, and waits only with -w. It is skipped if KEY is held or paused, or \
          if the job has succeeded.",
         "With --sequence, a run is skipped if a higher number waits for KEY, holds it or has held it. With --owner, \
-         it enters the lease that dlock acquire has taken for that name, if there is one. Runs with the same owner \
-         take turns.",
+         it enters the lease that dlock acquire has taken for that name, and exits with 76 once that lease has ended. \
+         Runs with the same owner take turns.",
         "DUR is a duration such as 1h 30m, or a number of seconds.",
         "--report replaces FILE with one JSON object at the end of the run. The page man/reference/output.md lists its \
          fields. If dlock is killed, the old FILE stays.",
@@ -100,7 +103,7 @@ const CRON: Page = Page {
         "--attempts N starts a job up to N times, on any host, until it succeeds or its next time comes. --retry-after \
          DUR is the delay after a failure, one minute by default. --start-within DUR sets how late the job may start. \
          A job also takes these options of dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, \
-         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout and \
+         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout, -o and \
          --wait-for-background.",
         "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
          the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
@@ -199,7 +202,8 @@ const ACQUIRE: Page = Page {
          shows the process that called dlock as the holder. Without --while, dlock does not stop the script when the \
          lease is lost: the script must call dlock check.",
         "With --while PID, a background process renews the lease until the process PID ends. It stops PID if the lease is \
-         lost.",
+         lost. A dlock run of KEY enters the lease if DLOCK_LEASE names it.",
+        "dlock acquire needs --while, an owner, --ttl or --min-hold. It refuses -E 0 and an empty DLOCK_OWNER.",
     ],
     exit: &[
         ("0", "the lock was acquired, and the id of its lease was printed"),

@@ -48,9 +48,7 @@ fn the_process_of_a_job_shows_no_word_of_its_command() {
     let jobs = [("nightly", "", &*long), ("holding", " --note ready --wait-for-background", HOLD)];
     write(&store, &jobs.map(|(name, options, command)| due_job(&store, &format!("{name}{options}"), command)).concat());
     let running = Loop::start(&store, &[]);
-    for (key, start, end) in
-        [("nightly", "dlock run nightly --", "*"), ("holding", "dlock run - --", "* --wait-for-background")]
-    {
+    for (key, start, end) in [("nightly", "dlock run nightly --", "*"), ("holding", "dlock run - --", "*")] {
         running.await_output(&format!("{key}: ready"));
         let process = store.status(key)["holders"][0]["pid"].to_string();
         let shown = fs::read_to_string(format!("/proc/{process}/cmdline")).expect("it runs").replace('\0', " ");
