@@ -13,11 +13,15 @@ use crate::process::ProcessIdentity;
 /// What stands for the store in an entry that names a level.
 const LEVEL: &str = "level";
 
+/// What stands for the store and the key in an entry with the `DLOCK_LEASE` of a script.
+const SCRIPT: &str = "script";
+
 /// The leases that the enclosing runs hold, outermost first.
 ///
 /// `DLOCK_HELD` lists them separated by blanks. Each entry is `STORE,KEY,LEASE`, with the store and the key
 /// percent-encoded. Each run also adds `level,LEASE,LEVEL`, so that a nested run can tell the runs around it from those beside
-/// it. Older versions take this for a key of another store, and pass it on.
+/// it. A run that replaces the `DLOCK_LEASE` of a script keeps that id as `script,script,LEASE`. Older versions take both for
+/// keys of other stores, and pass them on.
 ///
 /// `DLOCK_HELD_BY` lists the dlock processes that hold them, each as `LEASE,PROCESS`. A daemon that was started in a run
 /// keeps both variables. It can tell from the processes that the run is over, and gets the key like any other process.
@@ -25,7 +29,7 @@ const LEVEL: &str = "level";
 pub struct EnclosingLeases {
     held: Vec<(String, String, LeaseId)>,
     holders: Vec<(LeaseId, String)>,
-    /// The id in `DLOCK_LEASE`, unless a run has put it there.
+    /// The id that a script has put into `DLOCK_LEASE`, unless an enclosing run has entered that lease.
     named: Option<LeaseId>,
     /// The leases of scripts that this run enters.
     of_scripts: Vec<LeaseId>,
@@ -52,7 +56,8 @@ impl EnclosingLeases {
             })?;
         // Only `renew`, `release` and `check` need a valid id there.
         let named = read("DLOCK_LEASE").to_str().and_then(|id| LeaseId::parse(id).ok());
-        leases.named = named.filter(|named| leases.held.iter().all(|(.., lease)| lease != named));
+        let kept = leases.held.extract_if(.., |(store, ..)| store == SCRIPT).last().map(|(.., lease)| lease);
+        leases.named = named.into_iter().chain(kept).find(|named| leases.held.iter().all(|(.., lease)| lease != named));
         // A run counts as not over if its process cannot be checked.
         leases.forget_if(|process| has_ended(process) == Some(true));
         Ok(leases)
@@ -148,6 +153,7 @@ impl EnclosingLeases {
             }
             self.holders.extend(process.map(|process| (*lease, process.to_owned())));
         }
+        self.held.extend(self.named.map(|lease| (SCRIPT.into(), SCRIPT.into(), lease)));
         let encode = |part: &str| utf8_percent_encode(part, NON_ALPHANUMERIC).to_string();
         let held = self
             .held

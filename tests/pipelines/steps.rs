@@ -54,7 +54,7 @@ fn a_run_that_waits_to_enter_fails_if_the_lease_ends(store: &Store) {
 fn a_step_fails_from_the_end_of_its_lease_until_the_next_acquire(store: &Store) {
     step(store, &["--", "true"]).is(0, "", "");
     for end in ["release k --owner pr", "unlock k --yes", "unlock k --yes --force", "run k --replace -- true"] {
-        if end.contains("--replace") && store.url().starts_with("quorum") {
+        if end.contains("--replace") && store.url().contains("+quorum:") {
             continue;
         }
         acquire(store);

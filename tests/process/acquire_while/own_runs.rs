@@ -17,7 +17,7 @@ fn runs_take_turns_inside_the_lease_that_the_variable_names(store: &Store) {
         .expect("a file");
     let lines = format!(
         r#"{ACQUIRE}; echo ready; echo $DLOCK_LEASE
-        for keys in k 'a --also k' 'k --replace'; do "$DLOCK" run -q $keys -- "$DLOCK" run k -- sh visit & done; wait"#
+        for keys in k 'a --also k' j; do "$DLOCK" run -q $keys -- "$DLOCK" run -q k -- sh visit & done; wait"#
     );
     let done = script(store, &lines).finish();
     assert_eq!((done.status.code(), &*done.stderr), (Some(0), ""));
