@@ -57,7 +57,7 @@ fn each_released_flag_is_tested_in_a_command_line() {
 /// dismissal, for old keys, and for a store with an id.
 const DOCUMENTS: &str = "
     dlock run --note n --min-hold 1h cooling -- sh -c 'exit 3'
-    dlock acquire --json --note n held
+    dlock acquire --ttl 30 --json --note n held
     dlock run --note n held -- true &
     until dlock status held | grep -q waiting; do sleep 0.01; done
     dlock status --json
@@ -77,7 +77,7 @@ const DOCUMENTS: &str = "
     dlock run --report also free --also other -- sh -c 'kill $$'; cat also
     dlock run --report done --once-per 1h free -- true; cat done
     dlock history --json free
-    dlock acquire --slots 2 slots >id
+    dlock acquire --ttl 30 --slots 2 slots >id
     SUDO_USER=alice dlock pause 'f*' --for 1h --note n
     dlock status --all --json
     dlock run -n --report paused free -- true; cat paused
@@ -176,7 +176,8 @@ fn all_released_json_fields_still_exist() {
 fn all_released_metrics_still_exist() {
     let Some(old) = released() else { return };
     let [old, new] = [old, DLOCK.path()].map(|binary| {
-        let script = "dlock run --once-per day k -- true; dlock acquire k >id; dlock run -n k -- true; dlock metrics";
+        let script =
+            "dlock run --once-per day k -- true; dlock acquire --ttl 30 k >id; dlock run -n k -- true; dlock metrics";
         let done = run(binary, script);
         let name =
             |line: &str| line.rsplit_once(' ').filter(|_| !line.starts_with("# HELP")).map(|(name, _)| name.to_owned());

@@ -1,4 +1,6 @@
 //! The command lines of the released versions still work: arguments, variables, settings and exit codes.
+//!
+//! Since 0.8.0, `dlock acquire` has to say what ends its lease. So the lines of earlier versions have got `--ttl 30`, their default.
 
 use std::os::unix::fs::symlink;
 use std::process::Stdio;
@@ -28,8 +30,8 @@ const LINES_0_1_0: &[(i32, &str)] = &[
     // Flags of `run` and `acquire`.
     (0, "dlock run -n k -- true && dlock run --nonblock k -- true"),
     (0, "dlock run -w 5 k -- true && dlock run --wait 1m k -- true"),
-    (9, "dlock acquire k >id && dlock run -n -E 9 k -- true"),
-    (9, "dlock acquire k >id && dlock run -w 0 --conflict-exit-code 9 k -- true"),
+    (9, "dlock acquire --ttl 30 k >id && dlock run -n -E 9 k -- true"),
+    (9, "dlock acquire --ttl 30 k >id && dlock run -w 0 --conflict-exit-code 9 k -- true"),
     (0, "dlock run --if-fence 0 k -- true"),
     (75, "dlock run --if-fence 1 k -- true"),
     (0, "dlock run -s k -- env -u DLOCK_HELD dlock run -n --shared k -- true"),
@@ -41,16 +43,16 @@ const LINES_0_1_0: &[(i32, &str)] = &[
     (0, "dlock run -k 1s k -- true && dlock run --kill-after 1s k -- true"),
     (7, "dlock run --on-lost continue k -- sh -c 'exit 7'"),
     (0, "dlock run --on-lost stop --report report.json k -- true && grep -q '\"outcome\": *\"ran\"' report.json"),
-    (0, "dlock acquire --json k | grep -q '\"lease\"'"),
-    (75, "dlock acquire k >id && dlock acquire -n k"),
-    (75, "dlock acquire k >id && dlock acquire --nonblock k"),
-    (5, "dlock acquire -E 5 -w 1 --if-fence 5 k"),
-    (5, "dlock acquire --conflict-exit-code 5 --wait 1 --if-fence 5 k"),
-    (0, "dlock acquire -s --ttl 1m --min-hold 1ms --note n k && dlock acquire -n --shared k"),
-    (0, "dlock acquire --slots 2 k"),
+    (0, "dlock acquire --ttl 30 --json k | grep -q '\"lease\"'"),
+    (75, "dlock acquire --ttl 30 k >id && dlock acquire --ttl 30 -n k"),
+    (75, "dlock acquire --ttl 30 k >id && dlock acquire --ttl 30 --nonblock k"),
+    (5, "dlock acquire --ttl 30 -E 5 -w 1 --if-fence 5 k"),
+    (5, "dlock acquire --ttl 30 --conflict-exit-code 5 --wait 1 --if-fence 5 k"),
+    (0, "dlock acquire -s --ttl 1m --min-hold 1ms --note n k && dlock acquire --ttl 30 -n --shared k"),
+    (0, "dlock acquire --ttl 30 --slots 2 k"),
     // Leases of scripts.
-    (0, "id=$(dlock acquire k) && dlock renew --ttl 1m k $id && dlock check k $id && dlock release k $id"),
-    (0, "export DLOCK_KEY=k DLOCK_LEASE=$(dlock acquire k) && dlock renew && dlock check && dlock release"),
+    (0, "id=$(dlock acquire --ttl 30 k) && dlock renew --ttl 1m k $id && dlock check k $id && dlock release k $id"),
+    (0, "export DLOCK_KEY=k DLOCK_LEASE=$(dlock acquire --ttl 30 k) && dlock renew && dlock check && dlock release"),
     (76, "dlock check k 00000000000000000000000000000000"),
     // Commands that show, unlock and guard.
     (0, "dlock run k -- dlock status k"),
@@ -58,8 +60,8 @@ const LINES_0_1_0: &[(i32, &str)] = &[
     (0, "dlock run a/b -- dlock status --prefix a/ --all --json"),
     (0, "dlock run k -- timeout 3 dlock status --watch --json | grep -q '\"held\":true'"),
     (1, "dlock unlock --yes k"),
-    (0, "dlock acquire k >id && dlock unlock --lease $(head -c 8 id) -w 5 --force --yes k"),
-    (0, "dlock acquire k >id && dlock unlock --wait 5 --yes k"),
+    (0, "dlock acquire --ttl 30 k >id && dlock unlock --lease $(head -c 8 id) -w 5 --force --yes k"),
+    (0, "dlock acquire --ttl 30 k >id && dlock unlock --wait 5 --yes k"),
     (0, "dlock run k -- true && test $(dlock fence k) -gt 1000000000000000"),
     (76, "dlock guard --fence 5 file -- true && dlock guard --fence 4 file -- true"),
     (0, "dlock run k -- dlock guard file -- true"),
@@ -111,12 +113,12 @@ const LINES_0_2_0: &[(i32, &str)] = &[
     (0, "dlock run --once-per 1h k -- true && dlock run --once-per 1h -E 0 k -- false"),
     (64, "dlock run --once-per 31d k -- true"),
     (0, "dlock run a --also b --also c -- sh -c 'dlock status b && dlock status c'"),
-    (75, "dlock acquire b >id && dlock run -n a --also b -- true"),
+    (75, "dlock acquire --ttl 30 b >id && dlock run -n a --also b -- true"),
     (0, "dlock run --wait-for-background k -- sh -c '(sleep 0.2; touch late) >&- 2>&- &' && test -e late"),
     (0, "dlock run --note $(printf %02000d 0) k -- true"),
     // Pauses.
     (75, "dlock pause k --for 1h && dlock run -n k -- true"),
-    (75, "dlock pause 'a/*' b --for 30d --note n && dlock acquire -n a/k"),
+    (75, "dlock pause 'a/*' b --for 30d --note n && dlock acquire --ttl 30 -n a/k"),
     (64, "dlock pause k"),
     (64, "dlock pause k --for 31d"),
     (0, "dlock pause 'a/*' b --for 1h && dlock resume 'a/*' b --note n && dlock run -n a/k -- true"),
@@ -125,13 +127,13 @@ const LINES_0_2_0: &[(i32, &str)] = &[
     (1, "dlock pause k --for 1h || exit 9; dlock status"),
     (1, "dlock pause k --for 1h || exit 9; dlock unlock --yes k"),
     // Other subcommands.
-    (0, "dlock acquire k >id && dlock unlock --yes --note INC-7 k && dlock history k | grep -q INC-7"),
+    (0, "dlock acquire --ttl 30 k >id && dlock unlock --yes --note INC-7 k && dlock history k | grep -q INC-7"),
     (0, "dlock doctor --accept in-memory --accept no-directory --json | tr -d ' ' | grep -q '\"accepted\":true'"),
     (0, "dlock man pause && dlock man resume"),
     // Variables.
     (0, "dlock run k -- sh -c '[ -n \"$DLOCK_HELD_BY\" ]'"),
     (75, "dlock run k -- env -u DLOCK_HELD dlock run k -- true"),
-    (0, "dlock acquire k >id && SUDO_USER=alice dlock unlock --yes k && dlock history k | grep -q alice"),
+    (0, "dlock acquire --ttl 30 k >id && SUDO_USER=alice dlock unlock --yes k && dlock history k | grep -q alice"),
     (0, "NO_COLOR=1 dlock run k -- dlock status"),
     (
         0,
@@ -172,12 +174,12 @@ const LINES_0_3_0: &[(i32, &str)] = &[
     (0, "dlock overdue && dlock run --schedule @yearly k -- true && dlock overdue 'k*' --grace 0"),
     (1, "dlock run --schedule @yearly k -- false; dlock overdue --grace 0 --json"),
     (0, "dlock run --schedule @yearly k -- true && dlock forget k --yes && dlock run --schedule @yearly k -- true"),
-    (75, "dlock acquire k >id && dlock forget k --yes"),
+    (75, "dlock acquire --ttl 30 k >id && dlock forget k --yes"),
     (0, "dlock wait k && dlock wait -w 1 k"),
-    (75, "dlock acquire k >id && dlock wait --wait 0.1 k"),
+    (75, "dlock acquire --ttl 30 k >id && dlock wait --wait 0.1 k"),
     // Pipelines.
     (75, "dlock run --sequence 7 k -- true && dlock run --sequence 6 k -- true"),
-    (0, "dlock acquire --sequence 7 --first --ignore-pause k"),
+    (0, "dlock acquire --ttl 30 --sequence 7 --first --ignore-pause k"),
     (0, "dlock pause k --for 1h && dlock run -n --first --ignore-pause k -- true"),
     (0, "dlock acquire --owner pr k && dlock run -n --owner pr k -- true && dlock renew --owner pr k"),
     (
@@ -186,7 +188,7 @@ const LINES_0_3_0: &[(i32, &str)] = &[
     ),
     (0, "export DLOCK_OWNER=pr; dlock acquire k && dlock run -n k -- true && dlock release k"),
     (0, "sh -c 'dlock acquire --while $$ k >id && dlock status k' && dlock wait -w 60 k"),
-    (0, "dlock acquire a >id && dlock run -n a --or b -- printenv DLOCK_KEY | grep -qx b"),
+    (0, "dlock acquire --ttl 30 a >id && dlock run -n a --or b -- printenv DLOCK_KEY | grep -qx b"),
     (0, "dlock run --slots 2 k -- printenv DLOCK_SLOT | grep -qx 1"),
     // For users of flock.
     (3, "dlock run k -c 'true && exit 3'"),
@@ -210,7 +212,7 @@ const LINES_0_4_0: &[(i32, &str)] = &[
     (1, "dlock overdue unknown"),
     // Replacements.
     (0, "dlock acquire --ttl 1h k >id && dlock run --replace k -- true"),
-    (76, "id=$(dlock acquire --ttl 1h k) && dlock acquire --replace k && dlock check k $id"),
+    (76, "id=$(dlock acquire --ttl 1h k) && dlock acquire --ttl 30 --replace k && dlock check k $id"),
     (75, "dlock acquire --ttl 1h --sequence 7 k >id && dlock run --replace --sequence 6 k -- true"),
     // Histories.
     (0, "dlock run a/k --also b -- true && dlock history && dlock history 'a/*' b --since 1h | grep -q a/k"),
@@ -228,7 +230,7 @@ const LINES_0_4_0: &[(i32, &str)] = &[
 const LINES_0_5_0: &[(i32, &str)] = &[
     // Flags of `run`.
     (3, "dlock run --cron k -c 'exit 3'"),
-    (0, "dlock acquire k >id && dlock run --cron k -- false 2>said && test ! -s said"),
+    (0, "dlock acquire --ttl 30 k >id && dlock run --cron k -- false 2>said && test ! -s said"),
     (0, "dlock run --dry-run --schedule @yearly k -- touch ran && test ! -e ran"),
     (64, "dlock run --dry-run --schedule '0 25 * * *' k -- true"),
     (2, "dlock run --schedule @yearly --attempts 1 k -- false; dlock run --catch-up k -c 'exit $DLOCK_ATTEMPT'"),
@@ -237,7 +239,7 @@ const LINES_0_5_0: &[(i32, &str)] = &[
     (0, "dlock run --schedule @yearly a/k -- true && dlock jobs && dlock jobs 'a/*' --grace 0 --json | grep -q a/k"),
     (0, "dlock run k -- true && dlock history k --daily && dlock history --daily --json | grep -q longest_ms"),
     (0, "dlock man jobs"),
-    (75, "dlock acquire a/k >id && dlock wait -w 0.1 'a/*'"),
+    (75, "dlock acquire --ttl 30 a/k >id && dlock wait -w 0.1 'a/*'"),
     // Stores.
     (0, "printf '# ours\\nfile:other\\n' >url && dlock --store-file url run k -- test -e other/k.lock"),
 ];

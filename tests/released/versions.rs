@@ -503,7 +503,7 @@ fn a_holder_of_the_released_version_survives_all_commands_of_the_new_one(store: 
     let holder = old.hold("k", &["--ttl", "15s"]);
     new.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held by"]);
     new.run(&["run", "-w", "0.1", "k", "--", "true"]).says(75, &["'k' is held by"]);
-    new.run(&["acquire", "-n", "k"]).says(75, &["'k' is held by"]);
+    new.run(&["acquire", "-n", "--ttl=30", "k"]).says(75, &["'k' is held by"]);
     new.run(&["unlock", "--yes", "--lease", "00000000", "k"]).says(75, &["'k'"]);
     for args in [&["status", "k"][..], &["history", "k"], &["fence", "k"], &["metrics"]] {
         assert_eq!(new.run(args).status.code(), Some(0), "{args:?}");

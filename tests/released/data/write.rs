@@ -140,12 +140,12 @@ impl Release<'_> {
         self.run(3, &["run", "past", "--", "sh", "-c", "exit 3"]);
         let killed = ["run", "--note", "déjà \"vu\"", "past", "--", "sh", "-c", "kill $$"];
         finish(self.store.dlock_of(self.binary, &killed).stdin(Stdio::null()));
-        self.run(0, &["acquire", "past"]);
+        self.run(0, &["acquire", "--ttl", LONG, "past"]);
         self.run(0, &["unlock", "--yes", "--note", "INC-1", "past"]);
         self.run(0, &["pause", "past", "--for", "1h"]);
         self.run(0, &["resume", "past", "--note", "INC-2"]);
         // Failed runs push the unlock and the success out of the events, so that they are only in their own fields.
-        self.run(0, &["acquire", "done"]);
+        self.run(0, &["acquire", "--ttl", LONG, "done"]);
         self.run(0, &["unlock", "--yes", "--note", "INC-3", "done"]);
         self.run(0, &["run", "--once-per", "30d", "done", "--also", "also", "--", "true"]);
         for _ in 0..RUNS_IN_HISTORY {
