@@ -100,7 +100,7 @@ impl File {
                 Err(error) if needs_store && error.kind() != ErrorKind::PermissionDenied => {
                     return Err(unreadable(&path, &error));
                 }
-                Err(error) if needs_store && !Self::read_machine_file()?.is_some_and(|file| file.pins_store()) => {
+                Err(error) if needs_store && !Self::read_machine_file(false)?.is_some_and(|file| file.pins_store()) => {
                     return Err(forbidden(&path, &error));
                 }
                 Err(error) => log_info!(
@@ -123,32 +123,24 @@ impl File {
         Reader::new(path, text.contents.expose()).file(Setting::default(path.to_owned()))
     }
 
-    /// Reads the config file of the machine for a user whose own file names no store. Returns `None` if it does not exist.
+    /// Reads the config file of the machine when another file is in use, because it may name the store or pin it.
     ///
     /// # Errors
-    /// An [`ExitError`] with code 78 if the file cannot be read or is invalid, because it may name the store.
-    pub(super) fn read_fallback() -> Result<Option<Self>, ExitError> {
+    /// An [`ExitError`] with code 78 if the file `is_needed` and cannot be used, or if it is invalid and contains `pinned`.
+    pub(super) fn read_machine_file(is_needed: bool) -> Result<Option<Self>, ExitError> {
         let path = Setting::default(PathBuf::from(MACHINE));
-        match secret_file::read(&path.value) {
-            Ok(text) => Self::read(&path, &text).map(Some),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(unreadable(&path.value, &error)),
-        }
-    }
-
-    /// Reads the config file of the machine when another file is in use, because it may pin the store.
-    ///
-    /// A file that cannot be read is ignored.
-    ///
-    /// # Errors
-    /// An [`ExitError`] with code 78 if the file is invalid and contains the word `pinned`.
-    pub(super) fn read_machine_file() -> Result<Option<Self>, ExitError> {
-        let path = Setting::default(PathBuf::from(MACHINE));
-        let Ok(text) = secret_file::read(&path.value) else { return Ok(None) };
+        let text = match secret_file::read(&path.value) {
+            Ok(text) if is_needed => return Self::read(&path, &text).map(Some),
+            Ok(text) => text,
+            Err(error) if is_needed && error.kind() != ErrorKind::NotFound => {
+                return Err(unreadable(&path.value, &error));
+            }
+            Err(_) => return Ok(None),
+        };
         match Reader::new(&path.value, text.contents.expose()).file(path.clone()) {
             Ok(file) => Ok(Some(file)),
             Err(failure) if text.contents.expose().contains("pinned") => Err(failure),
-            // An invalid file that pins nothing does not matter to a user with another config file.
+            // An invalid file that pins nothing does not matter to a user with another store.
             Err(_) => Ok(None),
         }
     }
@@ -184,15 +176,10 @@ impl File {
         is_of_user && self.store.is_none() && !has_name
     }
 
-    /// Returns whether the file is '/dev/null', which means that no config file is read.
-    fn is_dev_null(&self) -> bool {
-        pipe::is_null(&self.path.value)
-    }
-
     /// Returns whether the user named the file but it contains no settings. The program that should have written it has
     /// then failed.
     pub(super) fn is_unexpectedly_empty(&self) -> bool {
-        self.path.from != Origin::Default && self.is_empty() && !self.is_dev_null()
+        self.path.from != Origin::Default && self.is_empty() && !pipe::is_null(&self.path.value)
     }
 
     /// Returns whether the file contains no settings.

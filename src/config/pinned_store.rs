@@ -39,11 +39,8 @@ impl Files {
         let needs_store = store.is_none() || name.is_some();
         let read = File::find(config, current_dir, needs_store)?;
         let needs_machine = needs_store && read.as_ref().is_some_and(|file| file.leaves_store_to_machine(name));
-        let machine = match &read {
-            Some(_) if needs_machine => File::read_fallback()?,
-            Some(file) if file.path.value != Path::new(MACHINE) => File::read_machine_file()?,
-            _ => None,
-        };
+        let has_other_file = read.as_ref().is_some_and(|file| file.path.value != Path::new(MACHINE));
+        let machine = if has_other_file { File::read_machine_file(needs_machine)? } else { None };
         let has_store = |file: &File| match name {
             Some(name) => name.to_str().is_some_and(|name| file.stores.contains_key(name)),
             None => file.store.is_some(),
