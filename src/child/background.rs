@@ -17,7 +17,7 @@ use crate::clock::BootInstant;
 use crate::event::Status;
 use crate::os::enclosing_runs::Awaited;
 use crate::os::run_output::RunOutput;
-use crate::process::{Process, SignalMask, read_proc};
+use crate::process::Process;
 use crate::sys::WaitStatus;
 
 /// How long the run waits before it names the process.
@@ -29,8 +29,8 @@ const MAX_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The descendants of the guardian after the command has exited.
 pub(super) struct Background {
-    awaited: Awaited,
-    /// How the command has exited, and when.
+    pub(super) awaited: Awaited,
+    /// How the command has ended, and when.
     pub(super) status: Status,
     since: BootInstant,
     /// The process that was work of the run at the last look.
@@ -104,7 +104,7 @@ impl Background {
             return;
         }
         for pid in tree.children().unwrap_or_default() {
-            if !self.adopted.contains(&pid) && !is_dying(pid) {
+            if !self.adopted.contains(&pid) && !Process::new(pid.as_raw()).is_dying() {
                 self.adopted.insert(pid);
             }
         }
@@ -140,12 +140,4 @@ impl Background {
             },
         }
     }
-}
-
-/// Returns whether a process has ended, or a signal to end it is pending.
-fn is_dying(pid: Pid) -> bool {
-    let Some(status) = read_proc(&format!("{pid}/status")) else { return false };
-    let pending = SignalMask::parse(&status, "ShdPnd");
-    let ending = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGKILL, Signal::SIGTERM];
-    status.contains("\nState:\tZ") || ending.into_iter().any(|signal| pending.contains(signal))
 }

@@ -1,4 +1,4 @@
-//! Stops the steps of a command that has exited after a request to end.
+//! Stops the steps of a command that has ended after a request to end.
 //!
 //! `just`, Node and scripts with a trap answer SIGTERM with an exit code, and leave their steps running. A *step* is a descendant
 //! of the command that was in its session at the signal, or a child of a step. So a server that a trap starts is no step.
@@ -8,7 +8,6 @@ use std::mem;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::libc;
 use nix::sys::signal::Signal::{self, SIGHUP, SIGKILL, SIGSTOP};
 use nix::unistd::Pid;
 
@@ -19,6 +18,7 @@ use crate::os::forced_exit::END_REQUESTS;
 use crate::os::run_output::RunOutput;
 use crate::process::{self, Process};
 use crate::sys;
+use crate::timer::TICK;
 
 /// How much sooner than dlock the command may have handled a signal to their group.
 const HEAD_START: Duration = Duration::from_millis(20);
@@ -38,6 +38,10 @@ pub(super) struct Cancel {
     steps: BTreeMap<Process, u64>,
     /// The processes that a trap may have started. They become steps if they keep the output of the run.
     doubtful: BTreeMap<Process, u64>,
+    /// All processes that may have been there at the signal, also daemons.
+    earlier: BTreeMap<Process, u64>,
+    /// Whether the command may have a trap for the signal.
+    may_trap: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -72,7 +76,7 @@ pub(super) enum Progress {
 
 impl Cancel {
     /// Notes the steps, before the signal is forwarded. Returns whether it is a new request to end.
-    pub(super) fn note(&mut self, delivery: Delivery, tree: Descendants) -> bool {
+    pub(super) fn note(&mut self, delivery: Delivery, tree: Descendants, relay: &Relay) -> bool {
         let Delivery { signal, at, reach } = delivery;
         let is_copy = self.last.is_some_and(|last| last.signal == signal && at < last.at.after(SAME_SENDER));
         // SIGHUP also asks for a reload, and must not take the place of a stronger signal.
@@ -88,6 +92,18 @@ impl Cancel {
         }
         if self.stage == Stage::Requested {
             self.forget_ended();
+            let all = self.with_children(tree, |_| true);
+            let command = all.iter().find(|(process, _)| tree.is_command(*process));
+            self.may_trap = reach != Reach::Dlock || command.is_some_and(|(it, _)| it.has_signal_in("SigCgt", signal));
+            // A young process that has survived a signal for its group without ignoring it has hardly got that signal.
+            let is_later = |(process, start): &(Process, u64)| {
+                let has_survived = relay.is_in_group(process.pid) && !process.has_signal_in("SigIgn", signal);
+                process::may_have_started_after(
+                    *start,
+                    if has_survived { at.before(HEAD_START) } else { at.after(TICK) },
+                )
+            };
+            self.earlier = all.iter().copied().filter(|it| reach == Reach::Dlock || !is_later(it)).collect();
             for (process, start) in self.with_children(tree, |it| tree.is_in_session(it) && !tree.is_command(it)) {
                 let is_doubtful =
                     reach != Reach::Dlock && process::may_have_started_after(start, at.before(HEAD_START));
@@ -95,6 +111,26 @@ impl Cancel {
             }
         }
         true
+    }
+
+    /// Returns whether a trap has started a process before the command died of the signal `number`, as the EXIT trap of bash can.
+    ///
+    /// The steps then include the earlier daemons. Otherwise dlock stops all processes, as after any such death.
+    pub(super) fn spares_a_process(&mut self, number: i32, tree: Descendants, kill_after: Duration) -> bool {
+        let is_answer = self.stage == Stage::Requested && self.signal().is_some_and(|signal| signal as i32 == number);
+        if !is_answer || !self.may_trap || self.is_reload(kill_after) {
+            return false;
+        }
+        self.steps = mem::take(&mut self.earlier);
+        self.steps = self.with_children(tree, |_| false).into_iter().collect();
+        let later = self.with_children(tree, |_| true).into_iter();
+        self.doubtful = later.filter(|(it, _)| !self.steps.contains_key(it) && !it.is_dying()).collect();
+        !self.doubtful.is_empty()
+    }
+
+    /// Returns whether the request is a SIGHUP that the command has outlived for long.
+    fn is_reload(&self, kill_after: Duration) -> bool {
+        self.last.is_some_and(|last| last.signal == SIGHUP && BootInstant::now().since(last.at) > kill_after)
     }
 
     fn signal(&self) -> Option<Signal> {
@@ -106,8 +142,7 @@ impl Cancel {
         let now = BootInstant::now();
         self.forget_ended();
         if self.stage == Stage::Requested {
-            // A command that has outlived SIGHUP for long has taken it for a reload.
-            if self.last.is_some_and(|last| last.signal == SIGHUP && now.since(last.at) > kill_after) {
+            if self.is_reload(kill_after) {
                 self.steps.clear();
                 self.doubtful.clear();
             }
@@ -134,9 +169,12 @@ impl Cancel {
     }
 
     fn kill(&mut self, tree: Descendants, is_overdue: bool) -> Progress {
-        let steps: Vec<Pid> = self.freeze(tree).iter().map(|step| step.pid).collect();
-        let protected = steps.iter().copied().find(|pid| sys::kill(*pid, libc::SIGKILL) == Err(Errno::EPERM));
-        send(SIGKILL, steps);
+        let mut protected = None;
+        for step in self.freeze(tree) {
+            if sys::kill(step.pid, SIGKILL as i32).is_err_and(|errno| errno != Errno::ESRCH) {
+                protected.get_or_insert(step.pid);
+            }
+        }
         self.stage = Stage::Killed;
         Progress::Killed { is_overdue, protected }
     }

@@ -306,9 +306,7 @@ impl GuardianLoop<'_> {
 
     fn end_witness(&mut self) {
         if let Some(witness) = self.relay.copies.witness.take() {
-            witness.kill();
-            // After an error, dlock waits for the witness.
-            let _ = sys::wait(Some(witness.pid), WaitPidFlag::empty());
+            witness.end();
         }
     }
 
@@ -350,10 +348,10 @@ impl GuardianLoop<'_> {
     fn note_cancel(&mut self, delivery: Delivery) -> bool {
         // With `--wait-for-background`, the processes decide like the command what a signal does.
         let is_in_background = self.background.is_some();
-        if self.phase != Phase::Running || is_in_background && self.policy.awaited == Awaited::All {
+        if self.phase != Phase::Running || self.background.as_ref().is_some_and(|it| it.awaited == Awaited::All) {
             return false;
         }
-        let is_new = self.cancel.note(delivery, self.descendants());
+        let is_new = self.cancel.note(delivery, self.descendants(), &self.relay);
         if is_new && is_in_background {
             // The exit code of the command would say that its work is done.
             self.send(&Report::BackgroundKilled(delivery.signal as i32));
@@ -432,17 +430,31 @@ impl GuardianLoop<'_> {
             WaitStatus::Ended(status) => {
                 self.command = None;
                 self.relay.note_end(status);
-                // After a signal has killed the command, dlock stops all its processes.
-                if self.phase == Phase::Running && matches!(status, Status::Exited(_)) {
-                    if !self.has_children() {
-                        return Err(self.finish(ChildEvent::Finished(status)));
-                    }
-                    self.note_cancel_of_group();
-                    self.background = Some(Background::new(self.policy.awaited, status));
-                }
-                self.report(ChildEvent::Ended(status));
+                return self.handle_end(status);
             }
         }
+        Ok(())
+    }
+
+    /// Reports the end of the command, and begins to wait for the processes that it has left.
+    fn handle_end(&mut self, status: Status) -> Result<(), Done> {
+        let Policy { awaited, kill_after, .. } = self.policy;
+        if self.phase == Phase::Running {
+            if !self.has_children() {
+                return Err(self.finish(ChildEvent::Finished(status)));
+            }
+            self.note_cancel_of_group();
+            match status {
+                Status::Exited(_) => self.background = Some(Background::new(awaited, status)),
+                // dlock would answer the report with a stop of all processes.
+                Status::Killed(number) if self.cancel.spares_a_process(number, self.descendants(), kill_after) => {
+                    self.background = Some(Background::new(Awaited::Work, status));
+                    return Ok(());
+                }
+                Status::Killed(_) => {}
+            }
+        }
+        self.report(ChildEvent::Ended(status));
         Ok(())
     }
 

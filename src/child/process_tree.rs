@@ -71,7 +71,7 @@ impl Descendants {
         Ok(children()?.into_iter().filter(|pid| Some(*pid) != self.witness).collect())
     }
 
-    /// Returns a process that is work of the run.
+    /// Returns a process that is work of the run, or has ended too quickly to tell.
     pub(super) fn find_work(self, output: &RunOutput) -> Option<Process> {
         search(self.witness.as_slice(), |process, _| self.is_work(process, output))
     }
@@ -119,14 +119,16 @@ fn descendants(command: Option<Pid>, excluded: &[Pid]) -> Vec<Process> {
 /// Calls `is_wanted` with each descendant and its parent, until it returns true. Leaves out `excluded` and their descendants.
 ///
 /// The children of a process are listed after its call. So a process that hands a file to a child and ends hides nothing.
+/// If such orphans come faster than the search, it returns the last of them.
 fn search(excluded: &[Pid], mut is_wanted: impl FnMut(Process, Option<Process>) -> bool) -> Option<Process> {
     let mut seen = BTreeSet::new();
+    let mut last = None;
     // The children of a process that ends during the search become children of this process.
     for _ in 0..MAX_ROUNDS {
         let children = children_of("self").unwrap_or_default().into_iter().filter(|child| !seen.contains(child));
         let mut pending: Vec<(i32, Option<Process>)> = children.rev().map(|child| (child, None)).collect();
         if pending.is_empty() {
-            break;
+            return None;
         }
         while let Some((in_proc, parent)) = pending.pop() {
             let is_new = seen.insert(in_proc);
@@ -135,11 +137,12 @@ fn search(excluded: &[Pid], mut is_wanted: impl FnMut(Process, Option<Process>) 
             if is_wanted(process, parent) {
                 return Some(process);
             }
+            last = Some(process);
             let children = children_of(&in_proc.to_string()).unwrap_or_default();
             pending.extend(children.into_iter().map(|child| (child, Some(process))));
         }
     }
-    None
+    last
 }
 
 /// Kills all descendants except `excluded`, and calls `ended` with the status of each child.

@@ -102,7 +102,8 @@ impl Relay {
         send(SIGCONT, processes.iter().map(|it| it.pid));
     }
 
-    fn is_in_group(&self, pid: Pid) -> bool {
+    /// Returns whether a process is in the process group of dlock.
+    pub(super) fn is_in_group(&self, pid: Pid) -> bool {
         getpgid(Some(pid)) == Ok(self.group)
     }
 }

@@ -12,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
+use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, close, getpgrp, setpgid, setsid};
 use serde::{Deserialize, Serialize};
 
@@ -119,6 +120,14 @@ impl Witness {
     /// Kills the witness. The caller has not waited for it, so the id is still its own.
     pub(super) fn kill(&self) {
         let _ = sys::kill(self.pid, SIGKILL);
+    }
+
+    /// Ends the witness, and waits for it.
+    pub(super) fn end(self) {
+        self.kill();
+        // That ends the witness if the kernel has refused the signal.
+        drop(self.socket);
+        let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
     }
 }
 

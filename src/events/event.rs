@@ -37,7 +37,7 @@ pub enum ChildEvent {
     Failed(i32),
     /// The command has ended. Processes that it started may still run.
     Ended(Status),
-    /// The command has exited, and so have all processes that the run waits for. Daemons may still run.
+    /// The command has ended, and so have all processes that the run waits for. Daemons may still run.
     Finished(Status),
     /// The deadline of the lease has passed, so the guardian kills the command.
     Expired,

@@ -3,7 +3,7 @@
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getsid};
 
-use super::process::{GUARDIAN_NAME, Process, ProcessIdentity, SignalMask, Stat, lineage, read_proc};
+use super::process::{GUARDIAN_NAME, Process, ProcessIdentity, Stat, lineage, read_proc};
 use super::run_output::RunOutput;
 
 /// What has to end before a run releases its keys.
@@ -95,6 +95,5 @@ fn waits_for(guardian: i32, dlock: i32, chain: &[i32]) -> bool {
 
 /// Returns whether a process ignores SIGINT, as the background jobs of a script do.
 fn is_background_job(pid: i32) -> bool {
-    let status = read_proc(&format!("{pid}/status"));
-    status.is_none_or(|status| SignalMask::parse(&status, "SigIgn").contains(Signal::SIGINT))
+    Process::new(pid).has_signal_in("SigIgn", Signal::SIGINT)
 }

@@ -61,6 +61,20 @@ impl Process {
         Stat::read(self.in_proc)?.start_if_alive()
     }
 
+    /// Returns whether the set with this `name` in its status has a signal.
+    pub(crate) fn has_signal_in(self, name: &str, signal: Signal) -> bool {
+        read_proc(&format!("{}/status", self.in_proc))
+            .is_some_and(|status| SignalMask::parse(&status, name).contains(signal))
+    }
+
+    /// Returns whether the process has ended, or a signal to end it is pending.
+    pub(crate) fn is_dying(self) -> bool {
+        let Some(status) = read_proc(&format!("{}/status", self.in_proc)) else { return false };
+        let pending = SignalMask::parse(&status, "ShdPnd");
+        let ending = [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGKILL, Signal::SIGTERM];
+        status.contains("\nState:\tZ") || ending.into_iter().any(|signal| pending.contains(signal))
+    }
+
     /// Returns whether the process may have been started after `moment`.
     pub(crate) fn may_be_younger(self, moment: BootInstant) -> bool {
         self.start().is_some_and(|start| may_have_started_after(start, moment))

@@ -31,6 +31,23 @@ fn the_steps_of_a_command_with_a_trap_are_stopped_with_any_option(store: &Store)
     }
 }
 
+#[test]
+fn the_server_of_a_trap_outlives_a_command_that_dies_of_the_signal() {
+    for is_for_group in [false, true] {
+        let store = Store::new();
+        let trap = "sleep 5 >/dev/null 2>&1 & echo $!; sleep 1000 & echo $!; trap - TERM; kill $$";
+        let (mut dlock, step) = start(&store, &[], &format!("trap '{trap}' TERM; {QUIET_STEP}; wait"));
+        if is_for_group {
+            killpg(dlock.pid(), SIGTERM).expect("dlock runs");
+        } else {
+            dlock.signal(SIGTERM);
+        }
+        let [server, work] = [(); 2].map(|()| listener_of(&mut dlock).as_raw());
+        dlock.finish().died_of(SIGTERM);
+        assert_eq!([step, server, work].map(is_alive), [false, true, false], "{is_for_group}");
+    }
+}
+
 #[test(quick, ci, calm)]
 fn a_step_gets_one_sigterm_and_is_killed_after_its_time() {
     if !has("perl") {

@@ -105,7 +105,7 @@ fn a_step_that_has_missed_sigterm_gets_it_from_the_stop() {
     assert_eq!(job.signals_of_stop(), ["SIGTERM"], "to the shell");
 
     let job = Job::start(&store, &[], SCRIPT);
-    kill(job.guardian, SIGTERM).expect("the guardian lives");
+    kill(Pid::from_raw(child_of(job.dlock.pid().as_raw())), SIGTERM).expect("the guardian lives");
     store.run(&["unlock", "k", "--yes", "--force"]).is(0, "", "");
     assert_eq!(job.signals_of_stop(), ["SIGTERM"], "to the guardian");
 
@@ -145,9 +145,9 @@ fn a_process_that_a_trap_starts_gets_sigterm_from_the_stop() {
     let script = r#"trap 'read -r _; perl -e "$0" & read -r _; trap - TERM; kill $$' TERM; sh -c 'echo $$; exec sleep 1000' & wait"#;
     let mut job = Job::start(&store, &[], script);
     killpg(job.dlock.pid(), SIGTERM).expect("dlock runs");
-    wait_for("the guardian to read its signal", || {
-        let status = fs::read_to_string(format!("/proc/{}/status", job.guardian)).expect("the guardian lives");
-        status.contains("ShdPnd:\t0000000000000000") && state(job.guardian.as_raw()) == Some('S')
+    wait_for("the witness to read its signal", || {
+        let status = fs::read_to_string(format!("/proc/{}/status", job.witness)).expect("the witness lives");
+        status.contains("ShdPnd:\t0000000000000000") && state(job.witness.as_raw()) == Some('S')
     });
     job.dlock.write_line("");
     job.step = listener_of(&mut job.dlock);

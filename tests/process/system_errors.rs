@@ -159,19 +159,15 @@ fn a_guardian_that_cannot_report_stops_the_processes_of_a_killed_command() {
 fn a_process_that_a_security_module_protects_is_named() {
     let store = Store::new();
     // dlock names only one process, so the command has no others.
-    let holder = store.holding("k", &["-k", "0.1"], "trap '' TERM; echo ready; exec sleep 1000");
+    let mut holder = store.holding("k", &["-k", "0.1"], "trap '' TERM; echo ready; exec sleep 1000");
     let guardian = child_of(holder.pid().as_raw());
     let job = child_of(guardian);
-    let Some(injection) = Injection::start(guardian, "kill", "EACCES") else { return };
+    let Some(_injection) = Injection::start(guardian, "kill", "EACCES") else { return };
     holder.signal(SIGKILL);
-    wait_for("a failed call", || injection.count() > 0);
+    holder.await_message(&format!("(process {job}), which belongs to another user or is protected"));
     store.run(&["run", "-n", "k", "--", "true"]).says(75, &["'k' is held"]);
     kill(Pid::from_raw(job), SIGKILL).expect("it runs");
-    let done = holder.finish();
-    assert!(
-        done.stderr.contains(&format!("(process {job}), which belongs to another user or is protected")),
-        "{done:#?}"
-    );
+    holder.finish().died_of(SIGKILL);
 }
 
 /// dlock has a child from before its start, which it must not kill. So it needs `/proc` to know that the others have ended.

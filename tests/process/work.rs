@@ -128,8 +128,11 @@ fn work_is_known_where_the_kernel_compares_no_files() {
 
 #[test(quick, ci, crowd)]
 fn work_that_never_rests_is_not_missed() {
+    if !has("perl") {
+        return;
+    }
     // The first moves its streams for each redirection. In the second, each process ends after it has started the next.
-    for work in ["while [ -e left ]; do : >/dev/null 2>&1; done", "next() { [ -e left ] && next & }; next"] {
+    for work in ["while [ -e left ]; do : >/dev/null 2>&1; done", r#"perl -e 'fork and exit while -e "left"'"#] {
         let store = Store::new();
         let dlock = Running::start(&mut run(&store, &["-q"], &format!("echo 0 >left; ({work}) &")));
         await_left(&store);

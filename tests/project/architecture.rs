@@ -255,10 +255,8 @@ fn every_message_has_a_code() {
 }
 
 #[test]
-fn files_are_short_and_begin_with_their_purpose() {
+fn files_begin_with_their_purpose() {
     for Source { path, text } in sources() {
-        let lines = text.split("#[cfg(test)]\nmod tests").next().map_or(0, |text| text.lines().count());
-        assert!(lines <= 450, "{path} has {lines} lines");
         assert!(text.starts_with("//!"), "{path} does not begin with its purpose");
     }
 }

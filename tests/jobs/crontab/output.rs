@@ -55,7 +55,7 @@ fn all_lines_are_json_with_that_format() {
 #[test]
 fn a_job_ends_with_its_process_and_its_daemon_keeps_its_output() {
     let store = Store::new();
-    write(&store, &due_job(&store, "k", &format!("({HOLD}; echo late) & printf early >&2")));
+    write(&store, &due_job(&store, "k", &format!("setsid sh -c '{HOLD}; echo late' & printf early >&2")));
     let running = Loop::start(&store, &[]);
     running.await_log("'k' has succeeded");
     running.await_output("k: ready\n");

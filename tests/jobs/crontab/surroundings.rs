@@ -58,6 +58,20 @@ fn the_process_of_a_job_shows_no_word_of_its_command() {
 }
 
 #[test]
+fn a_job_ends_with_its_background_work_unless_it_has_the_option_of_flock() {
+    let store = Store::new();
+    let command = "while [ -e crontab ] && [ ! -e end ]; do sleep 0.05; done &";
+    write(&store, &["waits", "quick -o"].map(|name| due_job(&store, name, command)).concat());
+    let running = Loop::start(&store, &[]);
+    running.await_log("'quick' has succeeded");
+    running.await_log("'waits' stays taken until");
+    store.run(&["run", "-n", "waits", "--", "true"]).says(75, &["'waits' is held by"]);
+    fs::write(store.path("end"), "").expect("a file");
+    running.await_log("'waits' has succeeded");
+    running.stop();
+}
+
+#[test]
 fn a_switched_link_gives_a_warning_about_the_jobs_that_start_in_the_old_release() {
     let store = Store::new();
     let switch = |release: &str| {
