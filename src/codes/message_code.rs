@@ -72,7 +72,6 @@ stable_ids! {
     OddCommand "odd-command"
     OddZone "odd-zone"
     UnreadableConfig "unreadable-config"
-    HiddenStore "hidden-store"
     ReadableSecret "readable-secret"
     UselessSetting "useless-setting"
     PassfileIgnored "passfile-ignored"

@@ -11,7 +11,7 @@ const MESSAGE_CODES: &str = "\
     ttl-raised reentry-refused fence-changed stale-fence clock-off report-not-written nothing-to-show question \
     holder was-free other-lease unlocked paused resumed not-paused script-goes-on still-held ready keys-held \
     unknown-finding not-acceptable unknown-variable ambiguous-duration note-cut odd-directory odd-key \
-    unreadable-config hidden-store readable-secret useless-setting passfile-ignored not-encrypted \
+    unreadable-config readable-secret useless-setting passfile-ignored not-encrypted \
     certificate-not-checked damaged-record unreadable-record foreign-entry not-notified node-closed \
     superseded removed other-schedule forgotten";
 

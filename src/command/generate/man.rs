@@ -174,7 +174,11 @@ const OVERDUE: Page = Page {
          overdue while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well. \
          The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM.",
     ],
-    exit: &[("0", "no job is overdue"), ("1", "a job is overdue, or a PATTERN matches no job")],
+    exit: &[
+        ("0", "no job is overdue"),
+        ("1", "a job is overdue, or a PATTERN matches no job"),
+        ("78", "no store is named, and the default directory has none of the locks"),
+    ],
     examples: &[(
         "For a line of cron with --schedule: get a mail if the job did not run",
         "5 8 * * * dlock overdue nightly",
@@ -282,8 +286,7 @@ const GUARD: Page = Page {
 
 const HISTORY: Page = Page {
     about: &[
-        "Shows who held each KEY, or all locks if none is named, the oldest first. A PATTERN has * for any text. If \
-         a key is really called a*, dlock takes that name literally.",
+        "Shows who held each KEY, or all locks if none is named, the oldest first. A PATTERN has * for any text.",
         "A row tells when the lock was acquired (local time), how long the holder waited, how long it held the lock, \
          and how that ended. The page man/reference/output.md explains each of these ends.",
         "Rows that begin with 'skipped' under HOW show the last run of each host that did not get the key, with the \

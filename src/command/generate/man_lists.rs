@@ -57,6 +57,7 @@ pub(super) const ENVIRONMENT: [(&str, &str); 18] = [
          stands in the file of dlock cron",
     ),
     ("PATH", "where dlock looks for the command"),
+    ("CI", "if it is not empty, --sequence and an owner need a named store"),
     ("NO_COLOR", "turns off bold and coloured text if it is not empty"),
 ];
 
@@ -70,8 +71,8 @@ pub(super) const FILES: [(&str, &str); 4] = [
     ),
     (
         "/etc/dlock.toml",
-        "the config file for users who have none of their own. Only one file is read. With pinned = true its store is \
-         used for all users and cannot be overridden",
+        "the config file for users who have none of their own. It also has the store and its id if the file of a user \
+         names no store. With pinned = true its store is used for all users and cannot be overridden",
     ),
     ("/var/lib/dlock", "the default lock directory for root"),
     ("~/.local/state/dlock", "the default lock directory for other users"),

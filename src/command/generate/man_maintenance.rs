@@ -33,6 +33,7 @@ pub(super) const PAUSE: Page = Page {
         ("0", "the locks are paused; the names of those that are still held were printed"),
         ("1", "a pause has ended before it had reached all its locks, or during the wait"),
         ("75", "locks are still held after --wait"),
+        ("78", "no store is named, and the default directory has none of the locks"),
     ],
     examples: &[
         ("Start no nightly jobs for four hours", "dlock pause 'nightly/*' --for 4h --note INC-42"),
