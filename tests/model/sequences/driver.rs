@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::expected::{Client, Exit, Expected, KeyView, View};
 use super::steps::{Ending, IfFence, KEYS, Limits, Mode, Name, Once, Request, Run, SLOTS, Step, Terms, Window};
-use crate::support::{Done, Running, Store, child_of, command, finish, state, wait_for};
+use crate::support::{Done, Running, Store, child_of, children_of, command, finish, state, wait_for};
 
 /// How many sequences share a prefix on a server. A new table or bucket takes time, and so does a long list of old keys.
 const SEQUENCES_PER_PREFIX: usize = 20;
@@ -269,7 +269,10 @@ impl<'a> Driver<'a> {
             Ending::Killed => {
                 // Background work that dies before the command has exited is one of the command's own helpers.
                 let (guardian, work) = (child_of(dlock.pid().as_raw()), work.expect("it has started"));
-                let is_adopted = || child_of(guardian) == work.as_raw() && state(guardian) == Some('S');
+                let is_shell =
+                    |pid: &i32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sh\n");
+                let first_shell = || children_of(guardian).into_iter().find(is_shell);
+                let is_adopted = || first_shell() == Some(work.as_raw()) && state(guardian) == Some('S');
                 wait_for("the guardian to watch the work", is_adopted);
                 kill_process(work);
             }
