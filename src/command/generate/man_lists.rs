@@ -25,7 +25,7 @@ pub(super) const STORES: [(&str, &str); 14] = [
     ("kubernetes://NAMESPACE", "Leases in Kubernetes, with the service account of a pod or with a kubeconfig"),
 ];
 
-pub(super) const ENVIRONMENT: [(&str, &str); 18] = [
+pub(super) const ENVIRONMENT: [(&str, &str); 19] = [
     ("DLOCK_STORE", "the store: its URL, or its name in the config file. --store overrides it"),
     ("DLOCK_STORE_FILE", "a file with the URL of the store, which keeps passwords out of argument lists"),
     ("DLOCK_STORE_ID", "the id that the store must have, as dlock setup prints it. Another store is refused with 78"),
