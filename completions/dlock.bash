@@ -512,7 +512,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__guard)
-            opts="-S -q -v -h --fence --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-o -S -q -v -h --fence --close --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1032,7 +1032,7 @@ _dlock() {
             return 0
             ;;
         dlock__subcmd__run)
-            opts="-n -w -E -s -k -c -o -x -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --cron --also --or --max-reentry --kill-after --max-run --on-lost --wait-for-background --report --dry-run --schedule --once-per --time-zone --done-exit-code --attempts --start-within --retry-after --catch-up --replace --command --close --exclusive --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
+            opts="-n -w -E -s -k -o -c -x -S -q -v -h --nonblock --wait --conflict-exit-code --if-fence --shared --slots --ttl --min-hold --note --sequence --owner --first --ignore-pause --cron --also --or --max-reentry --kill-after --max-run --on-lost --close --wait-for-background --report --dry-run --schedule --once-per --time-zone --done-exit-code --attempts --start-within --retry-after --catch-up --replace --command --exclusive --store --store-file --config --store-timeout --quiet --verbose --log-format --help"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0

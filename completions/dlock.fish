@@ -95,11 +95,11 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s s -l shared -d 'Shar
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l first -d 'Queue ahead of all waiters without --first or --replace'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l ignore-pause -d 'Get the lock although it is paused'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l cron -d 'Skip silently if the lock is held: short for -n -q -E 0'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until the background processes of the command have ended, too'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close -d 'Release the lock when the command ends, even if background processes still have its output'
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l wait-for-background -d 'Hold the lock until all background processes of the command have ended, even daemons'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l dry-run -d 'Start nothing: check this line, and tell what it would do now'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l catch-up -d 'Run a job now that has failed or missed its time; ignores --attempts, --start-within and --retry-after'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l replace -d 'Stop the holders, and go first in the queue'
-complete -c dlock -n "__fish_dlock_using_subcommand run" -s o -l close
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s x -l exclusive
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s v -l verbose -d 'Print more messages'
@@ -337,6 +337,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand guard" -l config -d 'Read se
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l store-timeout -d 'Retry an unreachable store for DUR [default: 10s]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -l log-format -d 'Print messages as text or json [default: text]' -r -f -a "text\t'Lines of text'
 json\t'One JSON object in each line'"
+complete -c dlock -n "__fish_dlock_using_subcommand guard" -s o -l close -d 'Release the resource when the command ends, even if background processes still have its output'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand guard" -s h -l help -d 'Print help'
