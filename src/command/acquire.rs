@@ -160,7 +160,7 @@ fn check_not_misleading(args::Acquire { terms, while_pid, .. }: &args::Acquire) 
     let has_owner = terms.owner.is_some() || variable.is_some();
     let problem = if terms.conflict_exit_code == Some(0) {
         "with '-E 0', the script would go on without the key; leave it out, and write \
-         'dlock acquire ... || exit 0' to end quietly"
+         'dlock acquire ... || { [ $? = 75 ]; exit; }' to exit with 0 if the key is busy"
     } else if variable.is_some_and(|name| name.is_empty()) {
         "DLOCK_OWNER is empty, so later steps would not find this lease; set it to a name, or unset it"
     } else if while_pid.is_none() && !has_owner && terms.ttl.is_none() && terms.min_hold.is_none() {

@@ -31,7 +31,7 @@ fn a_call_that_could_seem_to_hold_a_key_is_refused() {
     let config = store.path("config");
     std::fs::write(&config, "ttl = \"1h\"\n").expect("a file");
     finish(acquire(&[]).env("DLOCK_CONFIG", config)).says(64, &["'--while $$'"]);
-    finish(&mut acquire(&["--ttl", "1h", "-E", "0"])).says(64, &["'-E 0'", "|| exit 0"]);
+    finish(&mut acquire(&["--ttl", "1h", "-E", "0"])).says(64, &["'-E 0'", "|| { [ $? = 75 ]; exit; }"]);
     finish(acquire(&["--ttl", "1h"]).env("DLOCK_OWNER", "")).says(64, &["DLOCK_OWNER is empty"]);
     assert!(store.is_untouched());
     assert!(finish(acquire(&["-s", "--owner", "pr"]).env("DLOCK_OWNER", "")).status.success());
