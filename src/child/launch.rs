@@ -25,11 +25,11 @@ impl Launch {
         Ok(Self { words, env: sys::environment().collect() })
     }
 
-    /// Starts the program with `changes` to its environment and with the signal settings `inherited`, in a process `group`.
+    /// Starts the program with `changes` to its environment and with the signal settings `inherited`.
     ///
     /// # Errors
     /// The `errno` of the system call that failed, or `EINVAL` if a change contains a zero byte.
-    pub(super) fn start(&self, changes: Environment, inherited: SignalState, group: Option<Pid>) -> Result<Pid, Errno> {
+    pub(super) fn start(&self, changes: Environment, inherited: SignalState) -> Result<Pid, Errno> {
         let (mut env, mut added) = (self.env.clone(), Vec::<CString>::new());
         for (name, value) in changes {
             let start = name + "=";
@@ -42,12 +42,12 @@ impl Launch {
         }
         env.extend(added.iter().map(CString::as_c_str));
         let words: Vec<&CStr> = self.words.iter().map(CString::as_c_str).collect();
-        match inherited.spawn(&words, &env, group) {
+        match inherited.spawn(&words, &env) {
             // A script without an interpreter line runs in the shell, as POSIX demands. The execvpe(3) of musl does not do that.
             Err(Errno::ENOEXEC) => {
                 let script = find_program(OsStr::from_bytes(words[0].to_bytes())).ok_or(Errno::ENOEXEC)?;
                 let script = CString::new(script.as_os_str().as_bytes()).map_err(|_| Errno::EINVAL)?;
-                inherited.spawn(&[&[c"/bin/sh", &script], &words[1..]].concat(), &env, group)
+                inherited.spawn(&[&[c"/bin/sh", &script], &words[1..]].concat(), &env)
             }
             started => started,
         }

@@ -32,6 +32,9 @@ pub struct ProcessIdentity {
     boot: u32,
 }
 
+/// The unit of the times in `/proc`.
+const MICROS_PER_TICK: i64 = 10_000;
+
 /// The part of a [`ProcessIdentity`] that is set in a real boot id. It is zero if the id is hidden.
 const BOOT_IS_KNOWN: u32 = 0xffff_0000;
 
@@ -65,6 +68,11 @@ impl Process {
     pub(crate) fn has_signal_in(self, name: &str, signal: Signal) -> bool {
         read_proc(&format!("{}/status", self.in_proc))
             .is_some_and(|status| SignalMask::parse(&status, name).contains(signal))
+    }
+
+    /// Returns whether the process neither catches nor ignores a signal.
+    pub(crate) fn has_default_action(self, signal: Signal) -> bool {
+        !self.has_signal_in("SigCgt", signal) && !self.has_signal_in("SigIgn", signal)
     }
 
     /// Returns whether the process has ended, or a signal to end it is pending.
@@ -255,7 +263,12 @@ impl ProcessIdentity {
     pub(crate) fn is_named_by(&self, text: &str) -> bool {
         let Ok(other) = text.parse::<Self>() else { return false };
         let is_comparable = (self.boot & BOOT_IS_KNOWN == 0) == (other.boot & BOOT_IS_KNOWN == 0);
-        *self == Self { boot: if is_comparable { other.boot } else { self.boot }, ..other }
+        // A time namespace shifts the times of start for its readers, by an offset that need not be whole ticks.
+        let on_machine = self.start.saturating_sub_signed(clock::namespace_offset() / MICROS_PER_TICK);
+        let has_start = other.start == self.start || other.start.abs_diff(on_machine) <= 1;
+        (other.pid, other.namespace) == (self.pid, self.namespace)
+            && has_start
+            && (!is_comparable || other.boot == self.boot)
     }
 
     /// Returns the process id.

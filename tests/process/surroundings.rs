@@ -24,10 +24,21 @@ fn a_daemon_gets_the_key_once_the_run_that_started_it_is_over(store: &Store) {
     let got = || fs::read_to_string(store.path("got")).unwrap_or_default();
     wait_for("the daemon to get the key", || got().ends_with('\n'));
     let (before, now) = (run.stdout, got());
-    assert!(
-        before != now && now.split_ascii_whitespace().count() == 1,
-        "{before:?} is over, so only one is in {now:?}"
-    );
+    assert!(before != now && now.matches(",k,").count() == 1, "{before:?} is over, so only one is in {now:?}");
+}
+
+#[test(quick, ci)]
+fn the_run_around_is_recognised_without_a_boot_id_and_with_a_shifted_clock() {
+    if !may_unshare() {
+        return;
+    }
+    let store = Store::new();
+    let hidden = r#"unshare -m sh -c 'mount -t proc -o subset=pid proc /proc && exec "$@"' -"#;
+    for (outer, inner) in [(hidden, ""), ("", hidden), ("", "unshare --time --boottime 3600 --fork")] {
+        let script = format!("{outer} '{DLOCK}' run k -- {inner} env -u DLOCK_HELD '{DLOCK}' run k -w 20 -- true");
+        let done = finish(command("sh").args(["-c", &script]).env("DLOCK_STORE", store.url()));
+        done.says(75, &["that run waits for this command"]);
+    }
 }
 
 #[test(quick(file, redis), ci(file, redis), all(each_kind))]
