@@ -118,14 +118,17 @@ impl Background {
             Awaited::All => tree.all().iter().map(|process| process.pid).collect(),
             // A request to end stops the work, and the other such signals were meant for the command.
             _ if COPIED.contains(&signal) => Vec::new(),
-            _ => tree.all().iter().filter(|it| tree.is_in_session(**it)).map(|process| process.pid).collect(),
+            _ => {
+                let output = RunOutput::of(Process::own());
+                tree.all().iter().filter(|it| tree.is_work(**it, &output)).map(|process| process.pid).collect()
+            }
         }
     }
 
     /// Returns what the change of a child means for the work as a whole.
-    pub(super) fn follow(&mut self, pid: Pid, change: WaitStatus) -> Option<Change> {
+    pub(super) fn follow(&mut self, pid: Pid, change: WaitStatus, is_job_control: bool) -> Option<Change> {
         match change {
-            WaitStatus::Stopped(libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU) => {
+            WaitStatus::Stopped(_) if is_job_control => {
                 self.is_stopped = true;
                 Some(Change::Stopped)
             }

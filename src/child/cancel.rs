@@ -1,7 +1,7 @@
 //! Stops the steps of a command that has ended after a request to end.
 //!
-//! `just`, Node and scripts with a trap answer SIGTERM with an exit code, and leave their steps running. A *step* is a descendant
-//! of the command that was in its session at the signal, or a child of a step. So a server that a trap starts is no step.
+//! `just`, Node and scripts with a trap answer SIGTERM with an exit code, and leave their steps running. A *step* is a process in
+//! the session of the command that was there at the signal, or descends from a step. So a server that a trap starts is no step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -26,22 +26,39 @@ const HEAD_START: Duration = Duration::from_millis(20);
 /// How long a new daemon may take to give up the output of the run.
 const TIME_TO_DETACH: Duration = Duration::from_millis(250);
 
+/// The pause between two looks at the steps is this fraction of the time since the signal.
+const LOOK_DIVISOR: u32 = 32;
+
 /// How often the search for steps is repeated while new ones appear. A step of another user cannot be frozen.
 const MAX_SEARCHES: usize = 10;
+
+/// Processes, and when each was started. An id alone may belong to a later process.
+type Processes = BTreeMap<Process, u64>;
 
 /// The requests to end that a run has got, and the stop that follows from them.
 #[derive(Default)]
 pub(super) struct Cancel {
     last: Option<Delivery>,
     stage: Stage,
-    /// The steps, and when each was started.
-    steps: BTreeMap<Process, u64>,
+    steps: Processes,
     /// The processes that a trap may have started. They become steps if they keep the output of the run.
-    doubtful: BTreeMap<Process, u64>,
-    /// All processes that may have been there at the signal, also daemons.
-    earlier: BTreeMap<Process, u64>,
+    doubtful: Processes,
+    /// The processes in other sessions that were there at the signal.
+    daemons: Processes,
+    /// Whether the command has died of the signal. It then takes its daemons along.
+    has_died: bool,
     /// Whether the command may have a trap for the signal.
     may_trap: bool,
+    /// When to look for new children of the steps, while the command goes on.
+    next_look: Option<BootInstant>,
+}
+
+/// When a process was started, compared with a signal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Birth {
+    Earlier,
+    Unknown,
+    Later,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -74,9 +91,31 @@ pub(super) enum Progress {
     },
 }
 
+impl Birth {
+    /// Judges a process with the time `start`, before the signal is forwarded.
+    ///
+    /// If the sender has reached the command itself, a trap may have run already. The kernel only dates processes to 10 ms.
+    fn of(process: Process, start: u64, Delivery { signal, at, reach }: Delivery, relay: &Relay) -> Self {
+        if reach == Reach::Dlock || !process::may_have_started_after(start, at.before(HEAD_START)) {
+            Self::Earlier
+        } else if process::may_have_started_after(start, at.after(TICK)) {
+            Self::Later
+        } else if !relay.is_in_group(process.pid) || process.is_dying() {
+            Self::Earlier
+        } else if process.has_default_action(signal) {
+            // The signal would have killed it.
+            Self::Later
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
 impl Cancel {
     /// Notes the steps, before the signal is forwarded. Returns whether it is a new request to end.
-    pub(super) fn note(&mut self, delivery: Delivery, tree: Descendants, relay: &Relay) -> bool {
+    ///
+    /// If the command `has_exited` before the signal, only its work is left to cancel, and its daemons are no steps.
+    pub(super) fn note(&mut self, delivery: Delivery, tree: Descendants, relay: &Relay, has_exited: bool) -> bool {
         let Delivery { signal, at, reach } = delivery;
         let is_copy = self.last.is_some_and(|last| last.signal == signal && at < last.at.after(SAME_SENDER));
         // SIGHUP also asks for a reload, and must not take the place of a stronger signal.
@@ -90,41 +129,58 @@ impl Cancel {
             Stage::Stopping(_) if signal != SIGHUP => self.stage = Stage::Urged,
             _ => {}
         }
-        if self.stage == Stage::Requested {
-            self.forget_ended();
-            let all = self.with_children(tree, |_| true);
-            let command = all.iter().find(|(process, _)| tree.is_command(*process));
-            self.may_trap = reach != Reach::Dlock || command.is_some_and(|(it, _)| it.has_signal_in("SigCgt", signal));
-            // A young process that has survived a signal for its group without ignoring it has hardly got that signal.
-            let is_later = |(process, start): &(Process, u64)| {
-                let has_survived = relay.is_in_group(process.pid) && !process.has_signal_in("SigIgn", signal);
-                process::may_have_started_after(
-                    *start,
-                    if has_survived { at.before(HEAD_START) } else { at.after(TICK) },
-                )
-            };
-            self.earlier = all.iter().copied().filter(|it| reach == Reach::Dlock || !is_later(it)).collect();
-            for (process, start) in self.with_children(tree, |it| tree.is_in_session(it) && !tree.is_command(it)) {
-                let is_doubtful =
-                    reach != Reach::Dlock && process::may_have_started_after(start, at.before(HEAD_START));
-                if is_doubtful { &mut self.doubtful } else { &mut self.steps }.insert(process, start);
+        if self.stage != Stage::Requested {
+            return true;
+        }
+        self.forget_ended(tree);
+        self.may_trap = reach != Reach::Dlock;
+        self.next_look = Some(at.after(TICK));
+        let output = has_exited.then(|| RunOutput::of(Process::own()));
+        for process in tree.all() {
+            let Some(start) = process.start() else { continue };
+            if tree.is_command(process) {
+                self.may_trap |= !process.has_default_action(signal);
+                continue;
             }
+            let processes = match Birth::of(process, start, delivery, relay) {
+                Birth::Later => continue,
+                _ if output.as_ref().is_some_and(|output| !tree.is_work(process, output)) => continue,
+                _ if !tree.is_in_session(process) => &mut self.daemons,
+                Birth::Earlier => &mut self.steps,
+                Birth::Unknown => &mut self.doubtful,
+            };
+            processes.insert(process, start);
         }
         true
     }
 
+    /// Notes the new children of the steps while the command goes on. Returns when to call this again.
+    ///
+    /// Once a step has ended, nothing tells its orphan from the server of a trap. The looks get rarer, since the command may run for days.
+    pub(super) fn follow_steps(&mut self, tree: Descendants) -> Option<BootInstant> {
+        if self.next_look?.left().is_zero() {
+            self.steps = self.find_steps(tree).into_iter().collect();
+            let now = BootInstant::now();
+            let pause = (now.since(self.last?.at) / LOOK_DIVISOR).max(TICK);
+            self.next_look = (!self.steps.is_empty()).then(|| now.after(pause));
+        }
+        self.next_look
+    }
+
     /// Returns whether a trap has started a process before the command died of the signal `number`, as the EXIT trap of bash can.
     ///
-    /// The steps then include the earlier daemons. Otherwise dlock stops all processes, as after any such death.
+    /// All other processes are then steps. Otherwise dlock stops all processes, as after any such death.
     pub(super) fn spares_a_process(&mut self, number: i32, tree: Descendants, kill_after: Duration) -> bool {
         let is_answer = self.stage == Stage::Requested && self.signal().is_some_and(|signal| signal as i32 == number);
         if !is_answer || !self.may_trap || self.is_reload(kill_after) {
             return false;
         }
-        self.steps = mem::take(&mut self.earlier);
-        self.steps = self.with_children(tree, |_| false).into_iter().collect();
-        let later = self.with_children(tree, |_| true).into_iter();
-        self.doubtful = later.filter(|(it, _)| !self.steps.contains_key(it) && !it.is_dying()).collect();
+        self.has_died = true;
+        self.steps.append(&mut self.doubtful);
+        self.steps.append(&mut self.daemons);
+        self.steps = self.find_steps(tree).into_iter().collect();
+        let later = tree.all().into_iter().filter(|it| !self.steps.contains_key(it) && !it.is_dying());
+        self.doubtful = later.filter_map(|it| Some((it, it.start()?))).collect();
         !self.doubtful.is_empty()
     }
 
@@ -140,7 +196,7 @@ impl Cancel {
     /// Takes the stop further, after the command has exited.
     pub(super) fn advance(&mut self, tree: Descendants, relay: &mut Relay, kill_after: Duration) -> Progress {
         let now = BootInstant::now();
-        self.forget_ended();
+        self.forget_ended(tree);
         if self.stage == Stage::Requested {
             if self.is_reload(kill_after) {
                 self.steps.clear();
@@ -185,7 +241,7 @@ impl Cancel {
     fn freeze(&mut self, tree: Descendants) -> Vec<Process> {
         let mut frozen = Vec::new();
         for _ in 0..MAX_SEARCHES {
-            let found = self.with_children(tree, |_| false);
+            let found = self.find_steps(tree);
             let steps: Vec<Process> = found.iter().map(|(process, _)| *process).collect();
             self.steps.extend(found);
             if steps == frozen {
@@ -197,24 +253,27 @@ impl Cancel {
         frozen
     }
 
-    /// Returns the known steps and those for which `is_step` is true, with their descendants and all times of start.
-    fn with_children(&self, tree: Descendants, is_step: impl Fn(Process) -> bool) -> Vec<(Process, u64)> {
+    /// Returns the known steps and those that descend from them, each before its children and with its time of start.
+    fn find_steps(&self, tree: Descendants) -> Vec<(Process, u64)> {
         let mut parents = BTreeSet::new();
         let mut found = Vec::new();
         for (process, parent) in tree.with_parents() {
             let Some(start) = process.start() else { continue };
-            let is_known = self.steps.get(&process) == Some(&start);
-            if is_known || is_step(process) || parent.is_some_and(|parent| parents.contains(&parent)) {
+            if self.steps.get(&process) == Some(&start) || parent.is_some_and(|parent| parents.contains(&parent)) {
+                // The guardian of a nested run is in another session, but its command is not.
                 parents.insert(process);
                 found.push((process, start));
             }
         }
+        found.retain(|(process, _)| self.has_died || tree.is_in_session(*process));
         found
     }
 
-    fn forget_ended(&mut self) {
-        for processes in [&mut self.steps, &mut self.doubtful] {
+    /// Forgets the processes that have ended, and the steps that have left the session.
+    fn forget_ended(&mut self, tree: Descendants) {
+        for processes in [&mut self.steps, &mut self.doubtful, &mut self.daemons] {
             processes.retain(|process, start| process.start() == Some(*start));
         }
+        self.steps.retain(|process, _| self.has_died || tree.is_in_session(*process));
     }
 }

@@ -8,7 +8,6 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGCONT, SIGTERM};
 use nix::sys::signal::{SigmaskHow, pthread_sigmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::Pid;
 
 use super::witness::Witness;
 use crate::clock::BootInstant;
@@ -38,6 +37,8 @@ pub(super) struct GroupSignals {
     /// The signals, and when they have arrived.
     received: Vec<(Signal, BootInstant)>,
     last_term: Option<BootInstant>,
+    /// When SIGTSTP has last arrived or was forwarded, unless SIGCONT has followed.
+    pub(super) last_suspend: Option<BootInstant>,
     /// When the last wait for a copy began.
     last_wait: Option<BootInstant>,
 }
@@ -51,16 +52,24 @@ impl GroupSignals {
         let all = crate::os::c_library::all_signals();
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&all), None)?;
         let own = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        Ok(Self { own, witness: None, timeout, received: Vec::new(), last_term: None, last_wait: None })
+        Ok(Self {
+            own,
+            witness: None,
+            timeout,
+            received: Vec::new(),
+            last_term: None,
+            last_suspend: None,
+            last_wait: None,
+        })
     }
 
     /// Starts the witness for a command that has just started. See [`Witness::start`].
     ///
     /// The command has not received the earlier signals, so they are forgotten, and dlock forwards them.
-    pub(super) fn start_witness(&mut self, group: Option<Pid>, private: &[RawFd]) -> io::Result<()> {
+    pub(super) fn start_witness(&mut self, private: &[RawFd]) -> io::Result<()> {
         self.received.clear();
         self.last_term = None;
-        self.witness = Some(Witness::start(group, &self.own, private)?);
+        self.witness = Some(Witness::start(&self.own, private)?);
         Ok(())
     }
 
@@ -151,8 +160,11 @@ impl GroupSignals {
                 SIGCONT => Some(Signal::SIGTSTP),
                 _ => None,
             };
-            if signal == SIGTERM {
-                self.last_term = Some(at);
+            match signal {
+                SIGTERM => self.last_term = Some(at),
+                Signal::SIGTSTP => self.last_suspend = Some(at),
+                SIGCONT => self.last_suspend = None,
+                _ => {}
             }
             self.received.extend([Some(signal), discarded].into_iter().flatten().map(|signal| (signal, at)));
         }

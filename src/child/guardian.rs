@@ -25,7 +25,8 @@ use super::launch::Launch;
 use super::message::{GuardianMessage, Report, Work};
 use super::process_tree::{self, Descendants};
 use super::relay::{Delivery, Relay};
-use super::{Environment, Policy, Program, witness};
+use super::witness::Witness;
+use super::{Environment, Policy, Program};
 use crate::clock::{self, BootInstant};
 use crate::codes::{log_error, log_warn};
 use crate::event::{ChildEvent, Status, SyscallError};
@@ -278,21 +279,20 @@ impl GuardianLoop<'_> {
             self.report(ChildEvent::Ended(Status::Killed(signal as i32)));
             return Err(self.finish(ChildEvent::Gone));
         }
-        let group = witness::leave_group();
         let launch = self.launch.as_ref().map_err(|_| Errno::EINVAL);
-        let pid = match launch.and_then(|launch| launch.start(env, self.inherited, group)) {
+        let pid = match launch.and_then(|launch| launch.start(env, self.inherited)) {
             Ok(pid) => pid,
             Err(errno) => return Err(self.finish(ChildEvent::Failed(errno as i32))),
         };
         self.command = Some(pid);
         self.sessions[1] = pid;
         self.phase = Phase::Running;
-        super::release_stdin();
         let private: Vec<RawFd> = self.signs_of_life.iter().chain([self.socket]).map(AsRawFd::as_raw_fd).collect();
-        if let Err(error) = self.relay.copies.start_witness(group, &private) {
+        if let Err(error) = self.relay.copies.start_witness(&private) {
             let cause = sys::words(&error);
             log_warn!(SystemError, "the guardian cannot leave the process group of the command: {cause}");
         }
+        super::release_stdin();
         run_output::keep_for_comparison();
         let witness = self.descendants().witness.map(Pid::as_raw);
         self.send(&Report::Started { command: pid.as_raw(), witness });
@@ -351,7 +351,7 @@ impl GuardianLoop<'_> {
         if self.phase != Phase::Running || self.background.as_ref().is_some_and(|it| it.awaited == Awaited::All) {
             return false;
         }
-        let is_new = self.cancel.note(delivery, self.descendants(), &self.relay);
+        let is_new = self.cancel.note(delivery, self.descendants(), &self.relay, is_in_background);
         if is_new && is_in_background {
             // The exit code of the command would say that its work is done.
             self.send(&Report::BackgroundKilled(delivery.signal as i32));
@@ -367,7 +367,10 @@ impl GuardianLoop<'_> {
     /// Stops the steps of a cancelled command, and ends the run once no process is left to wait for.
     fn look_at_background(&mut self) -> Result<(), Done> {
         let tree = self.descendants();
-        let Some(background) = &mut self.background else { return Ok(()) };
+        let Some(background) = &mut self.background else {
+            self.next_look = tree.command.and_then(|_| self.cancel.follow_steps(tree));
+            return Ok(());
+        };
         background.adopt(tree);
         self.next_look = Some(BootInstant::now().after(TICK));
         match self.cancel.advance(tree, &mut self.relay, self.policy.kill_after) {
@@ -414,8 +417,14 @@ impl GuardianLoop<'_> {
             self.relay.copies.witness.take_if(|_| matches!(change, WaitStatus::Ended(_)));
             return Ok(());
         }
+        let is_job_control = match change {
+            WaitStatus::Stopped(libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU) => true,
+            // A nested dlock answers SIGTSTP in this way, and so does a command in a process group of its own.
+            WaitStatus::Stopped(_) => self.relay.is_suspending(),
+            _ => false,
+        };
         if Some(pid) != self.command {
-            match self.background.as_mut().and_then(|background| background.follow(pid, change)) {
+            match self.background.as_mut().and_then(|background| background.follow(pid, change, is_job_control)) {
                 Some(Change::Stopped) => self.signal_dlock(Signal::SIGSTOP),
                 Some(Change::Continued) => self.continue_dlock(),
                 Some(Change::Killed(number)) => self.send(&Report::BackgroundKilled(number)),
@@ -424,7 +433,7 @@ impl GuardianLoop<'_> {
             return Ok(());
         }
         match change {
-            WaitStatus::Stopped(libc::SIGTSTP | libc::SIGTTIN | libc::SIGTTOU) => self.signal_dlock(Signal::SIGSTOP),
+            WaitStatus::Stopped(_) if is_job_control => self.signal_dlock(Signal::SIGSTOP),
             WaitStatus::Stopped(_) => {}
             WaitStatus::Continued => self.continue_dlock(),
             WaitStatus::Ended(status) => {
@@ -447,7 +456,10 @@ impl GuardianLoop<'_> {
             match status {
                 Status::Exited(_) => self.background = Some(Background::new(awaited, status)),
                 // dlock would answer the report with a stop of all processes.
-                Status::Killed(number) if self.cancel.spares_a_process(number, self.descendants(), kill_after) => {
+                Status::Killed(number)
+                    if awaited != Awaited::All
+                        && self.cancel.spares_a_process(number, self.descendants(), kill_after) =>
+                {
                     self.background = Some(Background::new(Awaited::Work, status));
                     return Ok(());
                 }
@@ -547,7 +559,7 @@ impl GuardianLoop<'_> {
     /// The signs of life are closed first. The file store takes its mutex through them for the release, and a frozen
     /// guardian must not keep that locked.
     fn finish(&mut self, event: ChildEvent) -> Done {
-        self.relay.copies.witness.iter().for_each(witness::Witness::kill);
+        self.relay.copies.witness.iter().for_each(Witness::kill);
         if self.dlock_killed {
             // No release follows, so this dates the end of the run in the history.
             self.signs_of_life.iter().for_each(clock::stamp);

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use nix::sys::signal::Signal::{self, SIGCONT, SIGTERM};
+use nix::sys::signal::Signal::{self, SIGCONT, SIGSTOP, SIGTERM, SIGTSTP};
 use nix::unistd::{Pid, getpgid, getpgrp};
 
 use super::group_signals::{COPIED, GroupSignals};
@@ -15,6 +15,9 @@ use crate::process::Process;
 
 /// The longest time between two signals that one sender has sent for the same request, or between their effects.
 pub(crate) const SAME_SENDER: Duration = Duration::from_millis(100);
+
+/// How long after SIGTSTP a stop of the command counts as its answer.
+const TIME_TO_SUSPEND: Duration = Duration::from_secs(2);
 
 /// What the guardian knows about the signals that the command has received.
 pub(super) struct Relay {
@@ -74,12 +77,29 @@ impl Relay {
     }
 
     /// Forwards a signal to those `receivers` that lack it.
-    pub(super) fn forward(&self, Delivery { signal, reach, .. }: Delivery, receivers: Vec<Pid>) {
+    pub(super) fn forward(&mut self, Delivery { signal, at, reach }: Delivery, mut receivers: Vec<Pid>) {
         // A stop follows the death of the command, and sends SIGTERM to each process that lacks it.
         let is_left_to_stop = signal == SIGTERM && self.death.is_some();
-        if reach != Reach::EachProcess && !is_left_to_stop {
-            send(signal, receivers.into_iter().filter(|pid| reach == Reach::Dlock || !self.is_in_group(*pid)));
+        if reach == Reach::EachProcess || is_left_to_stop {
+            return;
         }
+        receivers.retain(|pid| reach == Reach::Dlock || !self.is_in_group(*pid));
+        if matches!(signal, SIGTSTP | SIGCONT) {
+            self.copies.last_suspend = (signal == SIGTSTP).then_some(at);
+        }
+        if signal == SIGTSTP {
+            // The kernel discards SIGTSTP for a group whose parent is in another session, such as that of timeout(1).
+            let would_discard =
+                |pid: &mut Pid| !self.is_in_group(*pid) && Process::new(pid.as_raw()).has_default_action(signal);
+            send(SIGSTOP, receivers.extract_if(.., would_discard));
+        }
+        send(signal, receivers);
+    }
+
+    /// Returns whether the job has just got SIGTSTP.
+    pub(super) fn is_suspending(&mut self) -> bool {
+        self.copies.catch_up();
+        self.copies.last_suspend.is_some_and(|at| !at.after(TIME_TO_SUSPEND).left().is_zero())
     }
 
     /// Returns when a SIGTERM has reached the whole group, if that was within the last `kill_after`.

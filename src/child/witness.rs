@@ -1,19 +1,20 @@
 //! The witness: a child of the guardian that stays in the process group of dlock, and reports the signals that it gets.
 //!
-//! The guardian leaves that group, so that it survives a SIGKILL for the whole group. It leaves the session, too. A parent in
-//! another group of the same session would let Ctrl-Z stop a command that no shell can continue, as under `ssh -t`.
+//! The guardian starts a session of its own, so that it survives a SIGKILL for the whole group. Another group in the same session
+//! would not do. The kernel would then take the group of dlock for the job of a shell: Ctrl-Z would stop a command that no shell can
+//! continue, and the end of the command would send SIGHUP to the stopped processes of the caller.
 
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::time::Duration;
 use std::{io, iter};
 
-use nix::libc::{SIGKILL, STDERR_FILENO, STDOUT_FILENO};
+use nix::libc::{SIGKILL, STDERR_FILENO, STDIN_FILENO, STDOUT_FILENO};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
 use nix::sys::wait::WaitPidFlag;
-use nix::unistd::{ForkResult, Pid, close, getpgrp, setpgid, setsid};
+use nix::unistd::{ForkResult, Pid, close, setsid};
 use serde::{Deserialize, Serialize};
 
 use crate::clock::BootInstant;
@@ -22,8 +23,6 @@ use crate::sys;
 
 /// The name of the process. `pkill lock` must not find it: dlock would take that for a signal to the whole group.
 const NAME: &std::ffi::CStr = c"witness";
-
-const THIS: Pid = Pid::from_raw(0);
 
 /// The witness, as the guardian sees it.
 pub(super) struct Witness {
@@ -42,45 +41,21 @@ enum Statement {
     Answer,
 }
 
-/// Leaves the process group of dlock before the command starts. Returns the group that the command has to join.
-///
-/// Returns `None` if the guardian stays for now, because the group has no id in this pid namespace.
-pub(super) fn leave_group() -> Option<Pid> {
-    let group = getpgrp();
-    (group != THIS && setpgid(THIS, THIS).is_ok()).then_some(group)
-}
-
 impl Witness {
-    /// Starts the witness after the command, and leaves the session. `group` is the result of [`leave_group`].
+    /// Starts the witness, and leaves the session. The command must have started, because it could not return to that session.
     ///
     /// The witness reads `signals`, and closes the `private` descriptors.
     ///
     /// # Errors
-    /// If the kernel refuses a further process. The guardian is then back in the group.
-    pub(super) fn start(group: Option<Pid>, signals: &SignalFd, private: &[RawFd]) -> io::Result<Self> {
-        let started = Self::fork(signals, private);
-        // These calls concern this process and its child in one session. They fail only if the whole group was killed.
-        match (&started, group) {
-            (Ok(witness), Some(group)) => {
-                // The leader of a group cannot start a session. So the guardian first moves to a group of the witness.
-                for (process, group) in [(witness.pid, witness.pid), (THIS, witness.pid), (witness.pid, group)] {
-                    let _ = setpgid(process, group);
-                }
-                let _ = setsid();
-            }
-            (Ok(_), None) => drop(setsid()),
-            (Err(_), Some(group)) => drop(setpgid(THIS, group)),
-            (Err(_), None) => {}
-        }
-        started
-    }
-
-    fn fork(signals: &SignalFd, private: &[RawFd]) -> io::Result<Self> {
+    /// If the kernel refuses a further process. The guardian then stays in the group.
+    pub(super) fn start(signals: &SignalFd, private: &[RawFd]) -> io::Result<Self> {
         let (socket, other_end) = channel::pair()?;
         if let ForkResult::Parent { child } = sys::fork()? {
+            // Only the leader of a group gets an error.
+            let _ = setsid();
             return Ok(Self { pid: child, socket, has_answered: true });
         }
-        for fd in [socket.as_raw_fd(), STDOUT_FILENO, STDERR_FILENO].iter().chain(private) {
+        for fd in [socket.as_raw_fd(), STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO].iter().chain(private) {
             let _ = close(*fd);
         }
         let _ = prctl::set_name(NAME);

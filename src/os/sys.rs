@@ -16,7 +16,7 @@ use nix::libc;
 use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, pthread_sigmask};
 use nix::sys::wait::WaitPidFlag;
-use nix::unistd::{ForkResult, Pid, getppid, setpgid};
+use nix::unistd::{ForkResult, Pid, getppid};
 
 use crate::event::Status;
 
@@ -380,7 +380,7 @@ impl SignalState {
         unsafe { command.pre_exec(move || Ok(self.apply(parent)?)) };
     }
 
-    /// Starts a program with these settings, so that it dies when this process dies. It joins the process `group`, if one is given.
+    /// Starts a program with these settings, so that it dies when this process dies.
     ///
     /// `words` are the name of the program and its arguments, and `env` is the whole environment. The search for the
     /// program uses the `PATH` of this process. The process must have one thread and no signal handlers, like the guardian.
@@ -390,7 +390,7 @@ impl SignalState {
     ///
     /// # Panics
     /// Never: each list ends with a null pointer.
-    pub(crate) fn spawn(self, words: &[&CStr], env: &[&CStr], group: Option<Pid>) -> Result<Pid, Errno> {
+    pub(crate) fn spawn(self, words: &[&CStr], env: &[&CStr]) -> Result<Pid, Errno> {
         let pointers = |list: &[&CStr]| -> Vec<*const libc::c_char> {
             list.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect()
         };
@@ -398,8 +398,7 @@ impl SignalState {
         let parent = Pid::this();
         let mut failure = None;
         let run = || {
-            let joined = group.map_or(Ok(()), |group| setpgid(Pid::from_raw(0), group));
-            failure = joined.and_then(|()| self.apply(parent)).err().or_else(|| {
+            failure = self.apply(parent).err().or_else(|| {
                 // SAFETY: `words` and `env` are lists of zero-terminated strings, and end with a null pointer.
                 unsafe { libc::execvpe(words[0], words.as_ptr(), env.as_ptr()) };
                 Some(Errno::last())

@@ -14,9 +14,7 @@ use nix::unistd::Pid;
 
 use crate::support::strace::Injection;
 use crate::support::tree::Tree;
-use crate::support::{
-    Running, Store, await_number, child_of, children_of, command, finish, is_alive, skipped, state, wait_for,
-};
+use crate::support::{Running, Store, await_number, child_of, command, finish, is_alive, skipped, state, wait_for};
 
 /// The number of holders that a test kills: on the file store, and on stores where each kill costs a TTL.
 ///
@@ -177,8 +175,8 @@ fn a_stream_of_signals_does_not_let_a_command_outlive_its_lease(store: &Store) {
 fn signals_that_are_slow_to_forward_do_not_let_a_command_outlive_its_lease(store: &Store) {
     let holder = store.holding("k", &["--ttl", "4s", "-k", "1s"], "trap '' USR1 TERM; echo ready; echo $$; read line");
     let guardian = child_of(holder.pid().as_raw());
-    // The guardian forks for each signal, which is slow on an overloaded machine.
-    let Some(_slow) = Injection::delay(guardian, "/^(clone|fork)$", Duration::from_millis(100)) else { return };
+    // The guardian asks its witness about each signal, which is slow on an overloaded machine.
+    let Some(_slow) = Injection::delay(guardian, "sendmsg", Duration::from_millis(100)) else { return };
     check_freeze_after_signals(store, holder, 80, Duration::from_millis(5));
 }
 
@@ -265,20 +263,6 @@ fn deliver(holder: &Running, signal: Signal) {
         let status = fs::read_to_string(format!("/proc/{}/status", holder.pid())).expect("it runs");
         status.contains("ShdPnd:\t0000000000000000") && state(holder.pid().as_raw()) == Some('S')
     });
-}
-
-#[test(quick(file))]
-fn a_stop_of_the_job_while_a_signal_is_forwarded_does_not_block_the_guardian(store: &Store) {
-    let holder = store.holding("k", &[], "trap 'exit 3' HUP; echo ready; read line");
-    let guardian = child_of(holder.pid().as_raw());
-    // A child of the guardian leaves the job's process group to send the signal. So it can get a STOP and miss the CONT.
-    let Some(slow) = Injection::delay(guardian, "setpgid", Duration::from_secs(50)) else { return };
-    holder.signal(SIGHUP);
-    wait_for("a second child of the guardian", || children_of(guardian).len() == 2);
-    kill(Pid::from_raw(children_of(guardian)[1]), SIGSTOP).expect("it runs");
-    drop(slow);
-    wait_for("the guardian to end", || !is_alive(guardian));
-    holder.finish().is(3, "", "");
 }
 
 #[test(quick(redis), calm)]
@@ -400,9 +384,9 @@ fn the_guardian_closes_the_file_of_a_key_before_the_release_takes_its_mutex() {
     let args = ["run", "k", "--", "/bin/true"];
     let Some(calls) = Store::new().trace("?open,openat,pwrite64,fcntl,close,sendmsg", &args) else { return };
     let thread_of = |words| calls.lines().find(|line| line.contains(words))?.split(' ').next();
-    let (dlock, guardian) = (thread_of("pwrite64("), thread_of("Ended"));
+    let (dlock, guardian) = (thread_of("pwrite64("), thread_of("Finished"));
     let step = |line: &str| match line.split(' ').next() {
-        _ if line.contains("Ended") => Some("report"),
+        _ if line.contains("Finished") => Some("report"),
         _ if !line.contains("k.lock") => None,
         id if id == guardian && line.contains("close(") => Some("close"),
         id if id == dlock && (line.contains("openat(") || line.contains(" open(")) => Some("open"),

@@ -1,5 +1,6 @@
 //! A cancel stops the steps of a command, however the command ends. `trees` has the other shapes of a job.
 
+use std::fs;
 use std::os::unix::process::CommandExt as _;
 
 use nix::sys::signal::Signal::{SIGHUP, SIGKILL, SIGSTOP, SIGTERM};
@@ -8,7 +9,7 @@ use nix::unistd::Pid;
 
 use super::signals::{LISTENER, listener_of, witness_of};
 use crate::support::terminal::Terminal;
-use crate::support::{DLOCK, KILL_WARNING, Running, Store, child_of, command, has, is_alive, state, wait_for};
+use crate::support::{DLOCK, KILL_WARNING, Running, Store, child_of, command, finish, has, is_alive, state, wait_for};
 
 /// A step that has none of the output of the run, so that only the cancel ends it.
 const QUIET_STEP: &str = "sleep 1000 >/dev/null 2>&1 & echo $!";
@@ -37,6 +38,10 @@ fn the_server_of_a_trap_outlives_a_command_that_dies_of_the_signal() {
         let store = Store::new();
         let trap = "sleep 5 >/dev/null 2>&1 & echo $!; sleep 1000 & echo $!; trap - TERM; kill $$";
         let (mut dlock, step) = start(&store, &[], &format!("trap '{trap}' TERM; {QUIET_STEP}; wait"));
+        // Until then, the step would handle the signal with the trap of its shell.
+        wait_for("the start of the step", || {
+            fs::read(format!("/proc/{step}/comm")).is_ok_and(|name| name == b"sleep\n")
+        });
         if is_for_group {
             killpg(dlock.pid(), SIGTERM).expect("dlock runs");
         } else {
@@ -66,6 +71,29 @@ fn a_step_gets_one_sigterm_and_is_killed_after_its_time() {
         done.says(1, &[KILL_WARNING]);
         assert_eq!(done.stdout, "SIGTERM\n");
     }
+}
+
+#[test]
+fn the_work_that_a_trap_starts_may_finish() {
+    let store = Store::new();
+    let (dlock, _) = start(&store, &["-q"], "trap '(sleep 0.5; echo undone) & exit 1' TERM; echo $$; read line");
+    witness_of(&dlock);
+    killpg(dlock.pid(), SIGTERM).expect("dlock runs");
+    dlock.finish().is(1, "undone\n", "");
+}
+
+#[test(quick, ci, calm)]
+fn the_later_child_of_a_step_is_stopped_and_its_daemon_is_not() {
+    let store = Store::new();
+    let step = "setsid sh -c 'echo $$; exec sleep 5 >&-' & read line <&3; sleep 1000 >&- & echo $!; sleep 0.5";
+    let script = format!("exec 3<&0; trap 'echo asked; wait; exit 1' TERM; ({step}) 2>&- & wait");
+    let (mut dlock, daemon) = start(&store, &[], &script);
+    dlock.signal(SIGTERM);
+    dlock.await_line("asked");
+    dlock.write_line("");
+    let child = listener_of(&mut dlock).as_raw();
+    dlock.finish().is(1, "", "");
+    assert_eq!([child, daemon].map(is_alive), [false, true]);
 }
 
 #[test]
@@ -126,6 +154,31 @@ fn ctrl_z_stops_nothing_if_dlock_leads_the_session() {
         assert_ne!(state(terminal.pid().as_raw()), Some('T'));
     }
     assert!(terminal.ends().success());
+}
+
+#[test]
+fn ctrl_z_suspends_a_command_in_a_group_of_its_own_and_a_nested_run() {
+    for inner in ["timeout 1000".into(), format!("'{DLOCK}' run other --")] {
+        let store = Store::new();
+        let mut shell = command("bash");
+        shell.args(["--norc", "--noprofile", "--noediting", "-i"]).env("PS1", "> ").env("HISTFILE", "/dev/null");
+        let mut terminal = Terminal::start(&store, shell.current_dir(store.dir.path()));
+        terminal.shows("> ");
+        terminal.types(&format!("mkfifo fifo; '{DLOCK}' run k -- {inner} sh -c 'echo rea''dy; cat fifo'\n"));
+        terminal.shows("ready");
+        terminal.types("\u{1a}");
+        terminal.shows("Stopped");
+        terminal.types("bg; : >fifo; wait %1; echo code-$?\n");
+        terminal.shows("code-0");
+    }
+}
+
+#[test(quick, ci, crowd)]
+fn a_short_run_leaves_the_stopped_processes_of_its_caller_alone() {
+    let store = Store::new();
+    let runs = format!("for i in $(seq 40); do '{DLOCK}' run k -- true; done");
+    let script = format!("sleep 1000 >&- 2>&- & kill -STOP $!; {runs}; cut -d' ' -f3 /proc/$!/stat; kill -KILL $!");
+    finish(command("setsid").args(["sh", "-c", &script]).env("DLOCK_STORE", store.url())).is(0, "T\n", "");
 }
 
 #[test]

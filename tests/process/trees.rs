@@ -148,7 +148,7 @@ fn check(tree: &[Node], ending: Ending, output: &str) {
         let has_lived_on = seen.lines().any(|line| line == pid.to_string());
         match ending {
             Ending::Exit => assert_rule_eq!(has_lived_on, !is_work(node), "{node:?}"),
-            Ending::Trap { .. } => assert_rule!(!(has_lived_on && is_in_session(node)), "{node:?}"),
+            Ending::Trap { .. } => assert_rule_eq!(has_lived_on, !is_in_session(node), "{node:?}"),
             Ending::Death { .. } => assert_rule!(!has_lived_on, "{node:?}"),
         }
     }

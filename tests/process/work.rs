@@ -169,12 +169,15 @@ fn the_option_of_flock_frees_the_key_when_the_command_ends() {
 fn a_cancel_stops_the_awaited_work_and_is_no_success(store: &Store) {
     // The shell lets its background jobs ignore SIGINT.
     for (signal, is_for_group) in [(SIGTERM, false), (SIGTERM, true), (SIGINT, true)] {
-        let mut dlock = Running::start(run(store, &[], "sleep 1000 & echo $! >left").process_group(0));
+        let script =
+            "trap '' INT TERM; sleep 10 >/dev/null 2>&1 & echo $! >daemon; trap - INT TERM; sleep 1000 & echo $! >left";
+        let mut dlock = Running::start(run(store, &[], script).process_group(0));
         dlock.await_message("stays taken");
         let left = await_left(store);
         if is_for_group { killpg(dlock.pid(), signal) } else { kill(dlock.pid(), signal) }.expect("dlock runs");
         dlock.finish().died_of(signal);
         assert_rule!(!is_alive(left), "{left} lives");
+        assert!(is_alive(await_number(&store.path("daemon"))));
     }
     assert_eq!(store.run(&["run", "k", "--once-per", "1h", "--", "false"]).status.code(), Some(1));
 }

@@ -103,7 +103,7 @@ const CRON: Page = Page {
         "--attempts N starts a job up to N times, on any host, until it succeeds or its next time comes. --retry-after \
          DUR is the delay after a failure, one minute by default. --start-within DUR sets how late the job may start. \
          A job also takes these options of dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, \
-         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout, -o and \
+         --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout, --close and \
          --wait-for-background.",
         "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
          the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \

@@ -16,6 +16,7 @@ use crate::exit::{Code, ExitStatus};
 use crate::holder::LeaseSet;
 use crate::model::{CommandExit, ExitDetails, Key};
 use crate::os::forced_exit;
+use crate::sys;
 
 impl Run<'_> {
     /// Waits for the end of the command, and releases the keys.
@@ -60,6 +61,8 @@ impl Run<'_> {
                 break outcome;
             }
             if let Some(Work { pid, name }) = supervisor.awaited_work.take() {
+                // After `stty tostop`, the message would stop a dlock in the background of a shell.
+                sys::ignore(Signal::SIGTTOU as i32);
                 log_warn!(
                     Background,
                     "'{}' stays taken until '{name}' (process {pid}) has ended, which the command has left behind; if that is a \
