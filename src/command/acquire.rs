@@ -158,12 +158,14 @@ fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<Requ
 fn check_not_misleading(args::Acquire { terms, while_pid, .. }: &args::Acquire) -> Result<(), ExitError> {
     let variable = env::var_os("DLOCK_OWNER").filter(|_| terms.owner.is_none());
     let has_owner = terms.owner.is_some() || variable.is_some();
+    let min_hold = terms.min_hold.as_ref().and_then(|text| config::parse_duration("--min-hold", text).ok());
+    let has_min_hold = min_hold.is_some_and(|span| !span.is_zero());
     let problem = if terms.conflict_exit_code == Some(0) {
         "with '-E 0', the script would go on without the key; leave it out, and write \
          'dlock acquire ... || { [ $? = 75 ]; exit; }' to exit with 0 if the key is busy"
     } else if variable.is_some_and(|name| name.is_empty()) {
         "DLOCK_OWNER is empty, so later steps would not find this lease; set it to a name, or unset it"
-    } else if while_pid.is_none() && !has_owner && terms.ttl.is_none() && terms.min_hold.is_none() {
+    } else if while_pid.is_none() && !has_owner && terms.ttl.is_none() && !has_min_hold {
         "nothing would renew this lease; add '--while $$' to hold the key until the script ends, or '--ttl DUR' to hold it \
          for that time"
     } else {

@@ -28,6 +28,7 @@ fn a_call_that_could_seem_to_hold_a_key_is_refused() {
     let store = Store::new();
     let acquire = |options: &[&str]| store.dlock(&[&["acquire", "k"], options].concat());
     finish(&mut acquire(&["-n"])).says(64, &["'--while $$'", "'--ttl DUR'"]);
+    finish(&mut acquire(&["--min-hold", "0"])).says(64, &["'--while $$'"]);
     let config = store.path("config");
     std::fs::write(&config, "ttl = \"1h\"\n").expect("a file");
     finish(acquire(&[]).env("DLOCK_CONFIG", config)).says(64, &["'--while $$'"]);
