@@ -21,6 +21,8 @@ const OTHERS_READ: u32 = 0o004;
 pub(super) struct Files {
     pub(super) read: Option<File>,
     machine: Option<File>,
+    /// Whether the user's file leaves the store and its id to the file of the machine.
+    is_left_to_machine: bool,
     /// Whether the file of the machine names the store in place of the user's file.
     is_store_of_machine: bool,
 }
@@ -38,15 +40,15 @@ impl Files {
         let name = store.and_then(|store| store.value.in_config());
         let needs_store = store.is_none() || name.is_some();
         let read = File::find(config, current_dir, needs_store)?;
-        let needs_machine = needs_store && read.as_ref().is_some_and(|file| file.leaves_store_to_machine(name));
+        let is_left_to_machine = read.as_ref().is_some_and(|file| file.leaves_store_to_machine(name));
         let has_other_file = read.as_ref().is_some_and(|file| file.path.value != Path::new(MACHINE));
-        let machine = if has_other_file { File::read_machine_file(needs_machine)? } else { None };
+        let machine = if has_other_file { File::read_machine_file(is_left_to_machine)? } else { None };
         let has_store = |file: &File| match name {
             Some(name) => name.to_str().is_some_and(|name| file.stores.contains_key(name)),
             None => file.store.is_some(),
         };
-        let is_store_of_machine = needs_machine && machine.as_ref().is_some_and(has_store);
-        let files = Self { read, machine, is_store_of_machine };
+        let is_store_of_machine = needs_store && is_left_to_machine && machine.as_ref().is_some_and(has_store);
+        let files = Self { read, machine, is_left_to_machine, is_store_of_machine };
         let is_unreadable = || fs::metadata(MACHINE).is_ok_and(|found| found.mode() & OTHERS_READ == 0);
         if files.pinning_file().is_some() && is_unreadable() {
             log_warn!(
@@ -64,12 +66,7 @@ impl Files {
 
     /// Returns the files whose `store_id` counts, in the order of their precedence.
     pub(super) fn with_store_id(&self) -> impl Iterator<Item = &File> {
-        let is_left_to_machine = self.read.as_ref().is_some_and(|file| file.leaves_store_to_machine(None));
-        // An id that stands alone is meant for the store of a variable or a flag.
-        let counts = |file: &&File| {
-            self.is_store_of_machine || is_left_to_machine && file.store.is_none() && file.stores.is_empty()
-        };
-        self.read.iter().chain(self.machine.as_ref().filter(counts)).chain(self.pinning_file())
+        self.read.iter().chain(self.machine.as_ref().filter(|_| self.is_left_to_machine)).chain(self.pinning_file())
     }
 
     /// Returns the store to use, and the variables that tell the command about it.

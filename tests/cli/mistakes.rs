@@ -219,8 +219,8 @@ url = 'LOCKS'"
     // A nested run has the store of the machine and the settings of the user, also with another home.
     run("\"$1\" run outer -- env HOME=/ \"$1\" fence k").is(0, &fence, "");
     run("\"$1\" run outer -- \"$1\" run -k 19 k -- true").says(64, &["the ttl of 20s"]);
-    // Another store needs no id, and a file that is named on purpose stands alone.
-    run("\"$1\" -S file:other run k -- true").is(0, "", "");
+    // The id counts for any store, as it does without the user's file. A file that is named on purpose stands alone.
+    run("\"$1\" -S file:other run k -- true").says(78, &[&id]);
     for line in ["\"$1\" --config $HOME/.config/dlock/config.toml", "DLOCK_CONFIG=/dev/null \"$1\""] {
         let alone = report(&run(&format!("{line} doctor --json")));
         assert!(!alone.to_string().contains(store.url()), "{alone}");
@@ -267,7 +267,7 @@ fn every_user_uses_the_store_pinned_in_the_machine_config() {
     run("\"$1\" fence k").says(78, &["'/etc/dlock.toml' line 1: 'pinned' needs 'store'"]);
     // Without a valid pin, a mistake in a file that is not read does no harm.
     write(&store, "etc/dlock.toml", "store = 3");
-    run("\"$1\" -S file:x fence k").is(0, "0\n", "");
+    run("\"$1\" --config /dev/null -S file:x fence k").is(0, "0\n", "");
 }
 
 #[test]
