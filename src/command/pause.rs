@@ -17,7 +17,7 @@ use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, pauses};
-use crate::model::{Holder, Key, Pause, Record};
+use crate::model::{EventKind, Holder, Key, Pause, Record};
 use crate::store::{OpenMode, Reach, Store, StoreError};
 
 /// The time between two reads of the keys that are still held.
@@ -34,8 +34,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
     let deadline = wait.map(|wait| BootInstant::now().after(wait.min(duration)));
     let info = config::operator(pause.note);
     let patterns: Vec<String> = names.iter().map(Key::to_string).collect();
-    // An earlier pause leaves a record, too.
-    default_store::demand_key(settings, &patterns, "key", |record| !record.fence.is_none() || record.is_kept())?;
+    default_store::demand_key(settings, &patterns, "key", is_worth_a_pause)?;
     let store = super::open(settings, OpenMode::Lock)?;
     let reader = Reader::new(settings, &*store);
     let mut since = super::retry(settings, &*store, || store.ask_clock())?;
@@ -77,6 +76,15 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         Some(deadline) => await_holders(settings, &*store, &names, deadline),
         None => Ok(ExitStatus::OK),
     }
+}
+
+/// Returns whether a key has a schedule, or has had a holder that a pause would keep out.
+///
+/// An earlier pause leaves a record, too. So does the run with `--ignore-pause` around an earlier deploy.
+fn is_worth_a_pause(record: &Record) -> bool {
+    let mut grants = record.events.iter().filter(|event| event.kind == EventKind::Granted).peekable();
+    let ignores_pauses = grants.peek().is_some() && grants.all(|grant| grant.info.details().terms.ignore_pause);
+    record.schedule.is_some() || !ignores_pauses && (!record.fence.is_none() || record.is_kept())
 }
 
 /// Writes the entry of a pause that lasts until the time `end` of this machine.

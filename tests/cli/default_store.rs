@@ -60,6 +60,18 @@ fn pause_and_overdue_fail_if_they_find_no_key_and_no_store_is_named() {
 }
 
 #[test]
+fn the_keys_of_earlier_deploys_are_no_reason_for_a_pause() {
+    let user = User::new();
+    for application in ["shop", "blog", "shop"] {
+        user.is_refused(
+            &format!("dlock run --ignore-pause deploy-{application} -- dlock pause '*' --for 1h"),
+            "no key '*'",
+        );
+    }
+    user.run("dlock run k -- true && dlock run --ignore-pause k -- true && dlock pause '*' --for 1h").is(0, "", "");
+}
+
+#[test]
 fn a_ci_job_with_a_build_number_or_an_owner_has_to_name_its_store() {
     let user = User::new();
     for (line, option) in [
