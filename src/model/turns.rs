@@ -64,9 +64,13 @@ impl Holder {
     fn levels_beside<'a>(&'a self, terms: &'a Terms) -> impl Iterator<Item = &'a Level> {
         // Below an outermost run of version 0.7.0 or earlier, the runs of those versions do not pass on their levels.
         let knows_all_around = terms.inside.contains(&self.lease) || self.terms().ttl_ms.is_some();
+        // Such runs take no turns. If two are inside, the runs below each of them must not wait for the other one.
+        let is_old = |level: &Level| level.id != self.lease && level.run.is_none();
+        let is_below_old = self.levels.iter().any(|level| is_old(level) && terms.inside.contains(&level.id));
+        let waits_for_old = knows_all_around && !is_below_old;
         self.levels.iter().filter(move |level| {
             let is_around = level.id == self.lease || terms.inside.contains(&level.id);
-            terms.is_inner_run() && !is_around && (knows_all_around || level.run.is_some())
+            terms.is_inner_run() && !is_around && (waits_for_old || level.run.is_some())
         })
     }
 }

@@ -4,6 +4,7 @@ use std::process::Command;
 
 use nix::sys::signal::Signal;
 
+use crate::released::released;
 use crate::support::journal::Journal;
 use crate::support::{DLOCK, Running, Store, finish};
 
@@ -137,4 +138,22 @@ fn a_refusal_names_another_number_of_slots(store: &Store) {
     store.run(&["run", "k", "-n", "--slots", "3", "--", "true"]).says(75, &["a holder has '--slots 1', not 3"]);
     assert!(!store.run(&["run", "k", "-n", "--slots", "1", "--", "true"]).stderr.contains("--slots"));
     holder.finish().is(0, "", "");
+}
+
+#[test(ci(file, redis))]
+fn a_run_inside_a_run_of_the_last_release_does_not_wait_for_another_run_of_that_release(store: &Store) {
+    let Some(old) = released() else { return };
+    let outer = Level::start(store, None, &[]);
+    let middles = [(); 2].map(|()| {
+        let mut dlock = crate::support::command(old);
+        dlock.args(["-S", store.url(), "run", "k", "-c", "printenv DLOCK_HELD; cat"]);
+        let mut run = Running::start(dlock.env("DLOCK_HELD", &outer.held));
+        Level { held: run.read_line().expect("the command starts"), run }
+    });
+    finish(&mut outer.nested(store, &["k", "-n", "-c", "echo in"])).says(75, &[IN_USE]);
+    let inner = Level::start(store, Some(&middles[0]), &["-n"]);
+    finish(&mut middles[1].nested(store, &["k", "-n", "-c", "echo in"])).says(75, &[IN_USE]);
+    inner.end();
+    middles.into_iter().for_each(Level::end);
+    outer.end();
 }

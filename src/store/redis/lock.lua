@@ -870,9 +870,12 @@ do
   local function look_around(hold, terms, shares_turn)
     local around, depth, has_rival = {}, 0, false
     for _, id in ipairs(terms.inside or {}) do around[id] = true end
-    local knows_all_around = around[hold.lease] or terms_of(hold.info).ttl_ms
+    local waits_for_old = around[hold.lease] or terms_of(hold.info).ttl_ms
     for _, level in ipairs(hold.levels) do
-      if level.id == hold.lease or around[level.id] or not (knows_all_around or level.run) then
+      if around[level.id] and level.id ~= hold.lease and not level.run then waits_for_old = false end
+    end
+    for _, level in ipairs(hold.levels) do
+      if level.id == hold.lease or around[level.id] or not (waits_for_old or level.run) then
         depth = depth + 1
       elseif not (shares_turn and level.run and level.run.shared) then
         has_rival = true
