@@ -1,9 +1,9 @@
-//! Quorum nodes that all restart at once, with or without their data.
+//! Quorum nodes that lose their data, or all restart at once.
 
 use std::time::{Duration, Instant};
 
 use crate::support::redis::{REDIS, Server, ServerList};
-use crate::support::{Store, has};
+use crate::support::{DLOCK, Store, has, wait_for};
 
 /// Starts a quorum whose nodes have these options.
 fn quorum(options: &[&str]) -> (ServerList, Store) {
@@ -48,4 +48,21 @@ fn a_holder_learns_that_all_nodes_have_lost_its_lease() {
     holder.finish().says(76, &["lost 'k'"]);
     let next = store.run(&["run", "k", "--ttl", "3", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
     assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
+}
+
+#[test(quick(redis), calm)]
+fn a_nested_run_reports_an_outage_if_one_node_has_lost_its_lease_and_another_is_down() {
+    if !has(REDIS) {
+        return;
+    }
+    let (mut nodes, store) = quorum(&[]);
+    let script = format!("echo ready; read -r _; '{}' run --store-timeout 500ms k -- echo in; echo $?", DLOCK.path());
+    let mut outer = store.holding("k", &["--ttl", "1h"], &format!("{script}; exec sleep 100"));
+    wait_for("the lease on all nodes", || {
+        nodes.0.iter().all(|node| node.record("k").keys().any(|field| field.starts_with("h:")))
+    });
+    nodes.0[0].ask(&["FLUSHALL"]);
+    nodes.0[1].kill();
+    outer.write_line("");
+    assert_eq!(outer.read_line().as_deref(), Some("69"));
 }

@@ -193,7 +193,12 @@ impl Tally {
         }
         match too_low.into_iter().max() {
             Some(fence) => VoteDecision::TooLow(fence),
-            None => refusals.first().map_or(VoteDecision::Unknown, |refusal| VoteDecision::Refused(*refusal)),
+            None => match refusals.first() {
+                // The lease of a nested run may still be on a majority, if the nodes that refuse have lost their data.
+                Some(Refusal::Lost) if self.fence.is_none() => VoteDecision::Unknown,
+                Some(refusal) => VoteDecision::Refused(*refusal),
+                None => VoteDecision::Unknown,
+            },
         }
     }
 
