@@ -9,7 +9,10 @@ use super::unknown::Unknown;
 use super::{Fence, LevelId, Terms};
 
 /// How many owners a record keeps besides those that held the key at the last grant to an owner.
-const MAX_FORMER_OWNERS: usize = 16;
+const MAX_FORMER_OWNERS: usize = 64;
+
+/// How many bytes the names of those owners may have together.
+const MAX_FORMER_BYTES: usize = 4096;
 
 /// An owner that has acquired a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,7 +53,10 @@ impl Record {
                 former.push(owner.clone());
             }
         }
-        former.drain(..former.len().saturating_sub(MAX_FORMER_OWNERS));
+        let mut bytes: usize = former.iter().map(|owner| owner.name.len()).sum();
+        while former.len() > MAX_FORMER_OWNERS || bytes > MAX_FORMER_BYTES {
+            bytes -= former.remove(0).name.len();
+        }
         let new = KnownOwner { name: name.into(), fence, unknown: Unknown::new() };
         self.owners = [former, holding, vec![new]].concat();
     }

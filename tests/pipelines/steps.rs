@@ -81,17 +81,23 @@ fn a_step_fails_after_its_lease_has_expired(store: &Store) {
 }
 
 #[test(quick(file, redis))]
-fn a_record_keeps_the_last_sixteen_owners_and_all_that_hold_the_key(store: &Store) {
-    let call =
-        |verb: &[&str], owner: &str| store.run(&[&[verb[0], "k", "--owner", owner], &verb[1..]].concat()).status.code();
-    let acquire = ["acquire", "-s", "--ttl", "1h"];
-    assert_eq!(call(&acquire, "slow"), Some(0));
-    for owner in (0..18).map(|number| number.to_string()) {
-        assert_eq!([call(&acquire, &owner), call(&["release"], &owner)], [Some(0); 2]);
+fn a_record_keeps_its_last_owners_and_all_that_hold_the_key(store: &Store) {
+    // Long names reach the limit on bytes first.
+    for (key, width, kept) in [("short", 1, 64), ("long", 200, 20)] {
+        let call = |verb: &[&str], owner: usize| {
+            let owner = format!("{owner:0width$}");
+            store.run(&[&[verb[0], key, "--owner", &owner], &verb[1..]].concat()).status.code()
+        };
+        let acquire = ["acquire", "-s", "--ttl", "1h"];
+        let (slow, last) = (100, 101);
+        assert_eq!(call(&acquire, slow), Some(0));
+        for owner in 0..kept + 2 {
+            assert_eq!([call(&acquire, owner), call(&["release"], owner)], [Some(0); 2]);
+        }
+        assert_eq!([call(&["release"], slow), call(&acquire, last)], [Some(0); 2]);
+        let codes = [slow, kept + 1, 3, 2].map(|owner| call(&["run", "-s", "--", "true"], owner));
+        assert_eq!(codes, [76, 76, 76, 0].map(Some), "{key}");
     }
-    assert_eq!([call(&["release"], "slow"), call(&acquire, "last")], [Some(0); 2]);
-    let codes = ["slow", "17", "3", "2"].map(|owner| call(&["run", "-s", "--", "true"], owner));
-    assert_eq!(codes, [76, 76, 76, 0].map(Some));
 }
 
 #[test(quick(file, redis))]

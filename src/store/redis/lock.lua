@@ -47,7 +47,7 @@ local OFFER = 1000000       -- microseconds, as in the model
 local OFFERS = 16           -- offers at the same time, as in the model
 local MAX_EVENTS = 32
 local MAX_INTERVENTIONS = 8
-local MAX_FORMER_OWNERS = 16
+local MAX_FORMER_OWNERS, MAX_FORMER_BYTES = 64, 4096
 local MAX_HOSTS = 8         -- hosts whose last refused run is kept
 local KEPT = 30 * 86400     -- seconds that a free key is kept; later fences still rise, since they contain the clock
 local BATCH = 1000          -- maximum number of arguments of a command; Lua can pass a few thousand
@@ -582,7 +582,9 @@ do
         kept[#kept + 1] = owner
       end
     end
-    while #kept > MAX_FORMER_OWNERS do table.remove(kept, 1) end
+    local bytes = 0
+    for _, owner in ipairs(kept) do bytes = bytes + #owner.name end
+    while #kept > MAX_FORMER_OWNERS or bytes > MAX_FORMER_BYTES do bytes = bytes - #table.remove(kept, 1).name end
     for _, owner in ipairs(holding) do kept[#kept + 1] = owner end
     kept[#kept + 1] = {name = name, fence = token}
     set_field('owners', cjson.encode(kept))
