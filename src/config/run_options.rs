@@ -42,6 +42,8 @@ pub(crate) struct RequestOptions {
     /// The fencing token that the key must still have, if any.
     pub(crate) if_fence: Option<Fence>,
     pub(crate) min_hold: Duration,
+    /// Whether the request enters the lease of the script around this process.
+    pub(crate) is_in_script: bool,
     /// The host, process and user that others see as the holder. [`Self::info`] adds the details.
     pub(crate) requester: OwnerInfo,
     pub(crate) details: Details,
@@ -108,6 +110,7 @@ impl RequestOptions {
             conflict: args.conflict_exit_code.unwrap_or(Code::Busy.number()),
             if_fence: args.if_fence.map(Fence),
             min_hold: args.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,
+            is_in_script: false,
             requester: OwnerInfo { process, ..info(program, note) },
             details: Details { terms, ..Details::default() },
         })

@@ -177,9 +177,7 @@ pub(in crate::command) fn other_slots(mode: Mode, holders: &[Holder]) -> String 
 pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Refusal) -> String {
     let key = &options.key;
     let owner = options.details.terms.owner.as_deref();
-    // A run passes its leases on in this variable.
-    let is_in_script = options.details.terms.nested && std::env::var_os(EnclosingLeases::VARIABLE).is_none();
-    let around = if is_in_script { "the script around this dlock" } else { "the enclosing dlock run" };
+    let around = if options.is_in_script { "the script around this dlock" } else { "the enclosing dlock run" };
     match refusal {
         Refusal::Fence(fence) => {
             let expected = options.if_fence.unwrap_or_default();
@@ -216,6 +214,12 @@ pub(in crate::command) fn describe_refusal(options: &RequestOptions, refusal: Re
             format!(
                 "the lease of the owner '{owner}' on '{key}' has ended, so others may have used the key; start again \
                  with 'dlock acquire'"
+            )
+        }
+        Refusal::Lost if options.is_in_script => {
+            format!(
+                "the lease of the script on '{key}' was unlocked or has expired, so others may have used the key; start \
+                 again with 'dlock acquire', or unset DLOCK_LEASE"
             )
         }
         Refusal::Lost if std::env::var_os(EnclosingLeases::VARIABLE).is_none() => {

@@ -1,4 +1,4 @@
-//! Finds out what has become of the run whose variables this process has, if that run is on another host.
+//! Finds out what has become of the run or the script whose variables this process has.
 //!
 //! `sbatch` passes the variables of a run on to a job that starts later.
 
@@ -11,10 +11,10 @@ use crate::config::EnclosingLeases;
 use crate::event_loop::EventLoop;
 use crate::exit::Code;
 use crate::holder::wait::{self, Answer, WaitLimit};
-use crate::model::{CommandExit, Key, LeaseId, Record};
+use crate::model::{CommandExit, Event, EventKind, Key, LeaseId, Record};
 use crate::store::{Store, StoreError};
 
-/// The state of the lease of an enclosing run.
+/// The state of the lease of an enclosing run or of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::command) enum Fate {
     /// The lease still holds the key, or the store has not answered in time.
@@ -52,7 +52,27 @@ impl Fate {
         })
     }
 
-    fn of(record: &Record, lease: LeaseId) -> Self {
+    /// Returns the state of a `lease` of `dlock acquire`. A lease that the record does not know counts as finished.
+    pub(in crate::command) fn of_script(record: &Record, lease: LeaseId) -> Self {
+        if let Some(holder) = record.hold(lease).filter(|holder| !holder.is_cooling()) {
+            return match (holder.revoked, holder.has_first_level(), holder.was_released()) {
+                (false, true, _) => Self::Held,
+                (false, false, true) => Self::Finished,
+                _ => Self::Lost,
+            };
+        }
+        // A release by the script has no exit code. That of a run inside means that the lease had expired before.
+        let is_loss = |event: &Event| match &event.ending {
+            Some(ending) => ending.exit.is_some() || ending.signal.is_some(),
+            None => event.kind == EventKind::Expired,
+        };
+        let short = lease.short();
+        let has_expired = record.events.iter().any(|event| event.lease == short && is_loss(event));
+        if has_expired || record.unlocked_by(lease).is_some() { Self::Lost } else { Self::Finished }
+    }
+
+    /// Returns the state of the `lease` of an enclosing run.
+    pub(in crate::command) fn of(record: &Record, lease: LeaseId) -> Self {
         if record.hold(lease).is_some_and(|holder| !holder.is_cooling() && !holder.revoked) {
             Self::Held
         } else if record.exit_at_release(lease).is_some_and(is_own_exit) {

@@ -3,14 +3,17 @@
 //! A run enters it only if the script has named it, or if both are shared. Any other run may be a background job that is meant
 //! to start after the script.
 
+use super::outlived_run::Fate;
 use crate::codes::log_error;
 use crate::config::RequestOptions;
 use crate::holder::wait::TakenKey;
 use crate::keeper::kept;
-use crate::model::{Holder, Key, LeaseId, Mode, Terms};
+use crate::model::{Holder, Key, LeaseId, Mode, OwnerInfo, Terms};
 use crate::store::{Store, StoreError};
 
-/// Returns the key among `keys` that a script holds with this `lease`, if a run with these terms enters it.
+/// Returns the key among `keys` that a script has acquired with this `lease`, if a run with these terms needs that lease.
+///
+/// A lost lease counts, so that the store refuses the run. A released lease does not.
 pub(in crate::command) fn key_of(
     store: &dyn Store,
     keys: &[Key],
@@ -18,14 +21,19 @@ pub(in crate::command) fn key_of(
     terms: &Terms,
 ) -> Result<Option<Key>, StoreError> {
     // The steps of an owner pass its id on to the daemons that they start, and a run of that owner enters as a step.
-    let is_open = |holder: &Holder| match &holder.terms().owner {
-        Some(owner) => holder.has_keeper() && terms.owner.as_ref() != Some(owner),
-        None => !holder.is_of_run(),
+    let is_open = |info: &OwnerInfo| {
+        let details = info.details();
+        match &details.terms.owner {
+            Some(owner) => details.has_keeper && terms.owner.as_ref() != Some(owner),
+            None => details.is_resource,
+        }
     };
+    let short = lease.short();
     for key in keys {
-        let record = store.inspect_head(key)?;
-        if let Some(holder) = record.as_ref().and_then(|record| record.hold(lease)) {
-            return Ok((holder.has_first_level() && !holder.revoked && is_open(holder)).then(|| key.clone()));
+        let Some(record) = store.inspect_head(key)? else { continue };
+        let of_event = || record.known_events().into_iter().find(|event| event.lease == short).map(|event| &event.info);
+        if let Some(info) = record.hold(lease).map(|holder| &holder.info).or_else(of_event) {
+            return Ok((is_open(info) && Fate::of_script(&record, lease) != Fate::Finished).then(|| key.clone()));
         }
     }
     Ok(None)

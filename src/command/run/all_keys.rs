@@ -221,22 +221,21 @@ impl Acquisition<'_> {
         }
     }
 
-    /// Forgets the enclosing run of a key if it has finished since this run began. Returns whether it has.
-    ///
-    /// The lease of a script is forgotten however it has ended, because a run that starts after that end would not find it either.
+    /// Forgets the enclosing run or the script of a key if it has finished since this run began. Returns whether it has.
     fn forget_finished_run(&mut self, key: &Key) -> Result<bool, StoreError> {
-        let store = &**self.store;
-        let Some(lease) = self.enclosing.lease(store.identity(), key) else { return Ok(false) };
+        let Some(lease) = self.enclosing.lease(self.store.identity(), key) else { return Ok(false) };
         if !self.may_outlive {
             return Ok(false);
         }
-        let is_over = self.enclosing.is_of_script(lease)
-            || match retry(self.settings, store, || Fate::read(store, key, lease))? {
-                Fate::Finished => true,
-                // A step has left the lease of its owner. If it had been stopped, it would have stopped this process, too.
-                Fate::Held => self.enclosing.has_local_holder(lease),
-                Fate::Lost => false,
-            };
+        let record = self.read(key)?.unwrap_or_else(|| Record::new(key.clone()));
+        let fate = if self.enclosing.is_of_script(lease) { Fate::of_script } else { Fate::of };
+        let is_of_owner = record.hold(lease).is_some_and(|holder| holder.terms().ttl_ms.is_some());
+        let is_over = match fate(&record, lease) {
+            Fate::Finished => true,
+            // A step has left the lease of its owner. If it had been stopped, it would have stopped this process, too.
+            Fate::Held => is_of_owner && self.enclosing.has_local_holder(lease),
+            Fate::Lost => false,
+        };
         if is_over {
             self.enclosing.forget(lease);
         }

@@ -25,6 +25,7 @@ impl Requests<'_> {
             details.terms.owner = None;
             details.terms.nested = true;
             details.terms.inside = self.enclosing.levels(lease);
+            options.is_in_script = self.enclosing.is_of_script(lease);
         }
         if key == main && confirm::tentative_number(self.plan).is_some() {
             details.terms.tentative = true;

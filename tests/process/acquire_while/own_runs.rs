@@ -1,8 +1,8 @@
 //! The runs that a script starts while it holds their key.
 
 use super::{ACQUIRE, script};
-use crate::support::Store;
 use crate::support::journal::Journal;
+use crate::support::{Running, Store, finish};
 
 /// Takes the key `k` for the shell that runs this line, and passes its id to no command.
 const ACQUIRE_PRIVATELY: &str = "lease=$(\"$DLOCK\" acquire k --while $$) || exit";
@@ -75,4 +75,39 @@ fn an_unlock_stops_a_run_inside_a_lease_without_a_keeper(store: &Store) {
 fn a_job_does_not_enter_the_lease_of_its_script() {
     let lines = format!(r#"{ACQUIRE}; echo ready; "$DLOCK" run k --once-per 1h -- echo in; exit"#);
     script(&Store::new(), &lines).finish().says(64, &["'--once-per' has no effect inside the lease"]);
+}
+
+/// Acquires `k` for a time, and returns the id of the lease.
+fn acquire(store: &Store, ttl: &str) -> String {
+    store.run(&["acquire", "k", "--ttl", ttl]).stdout.trim().to_owned()
+}
+
+#[test(quick(file, redis), all(each_kind, quorum))]
+fn no_run_starts_after_the_lease_that_it_names_was_unlocked(store: &Store) {
+    let lease = acquire(store, "1h");
+    let run = |line| {
+        let mut dlock = store.dlock(&["run", "k", "-c", line]);
+        dlock.env("DLOCK_LEASE", &lease);
+        dlock
+    };
+    let mut inside = Running::start(&mut run("echo ready; exec sleep 100"));
+    inside.await_line("ready");
+    let mut waiter = Running::start(&mut run("echo never"));
+    waiter.await_message("waiting for it");
+    store.run(&["unlock", "k", "--yes"]).is(0, "", "");
+    inside.finish().says(76, &["'k' was unlocked by"]);
+    let done = waiter.finish();
+    assert_rule_eq!((done.status.code(), &*done.stdout), (Some(76), ""));
+    finish(&mut run("echo never")).says(76, &["the lease of the script on 'k'", "unset DLOCK_LEASE"]);
+}
+
+#[test(quick(file, redis), all(each_kind, quorum), calm)]
+fn a_run_fails_after_the_lease_of_its_script_has_expired_but_not_after_that_of_a_run(store: &Store) {
+    let run = |lease: &str| finish(store.dlock(&["run", "k", "--", "echo", "in"]).env("DLOCK_LEASE", lease));
+    let of_script = acquire(store, "500ms");
+    // This run waits for the expiry.
+    let of_run = store.run(&["run", "k", "-c", "echo $DLOCK_LEASE; exit 3"]).stdout;
+    run(&of_script).says(76, &["has expired"]);
+    run(of_run.trim()).is(0, "in\n", "");
+    run(&"1".repeat(32)).is(0, "in\n", "");
 }
