@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use super::lease::own_script::OwnScript;
 use super::lease::{enclosing_run, wait_progress};
 use super::store_id;
 use super::view::follow::{Update, follow};
@@ -55,10 +56,13 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
         |taken: &[TakenKey]| if taken.is_empty() { vec![TakenKey::find(taken, &key)] } else { taken.to_vec() };
     let start_wait = |taken: &[TakenKey], _| {
         let taken = or_unknown(taken);
-        if held_around(&taken).is_some() {
+        if held_around(&taken).is_some() || held_for_this_process(&taken).is_some() {
             return None;
         }
-        messages::report(MessageCode::Waiting, &format!("{}; waiting", messages::all_taken(&taken)));
+        match taken.iter().find_map(OwnScript::of_wait) {
+            Some(script) => script.announce_wait(),
+            None => messages::report(MessageCode::Waiting, &format!("{}; waiting", messages::all_taken(&taken))),
+        }
         Some(wait_progress::remind(settings, &taken[0].key))
     };
     let ended = wait::wait(goal, limit, &mut LeaseSet::new(Arc::clone(&store)), &mut events, &start_wait)?;
@@ -75,9 +79,12 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
     };
     if let Some(key) = held_around(&taken) {
         log_error!(ReentryRefused, "'{key}' is held by the enclosing dlock run, which waits for this command");
+    } else if let Some(key) = held_for_this_process(&taken) {
+        log_error!(ReentryRefused, "'{key}' is held by the script around this dlock, which keeps it after 'exec'");
     } else {
         let (place, waited) = (messages::place(settings, &*store), messages::span(timeout.unwrap_or_default()));
-        let message = format!("{}{place}; gave up after {waited}", messages::all_taken(&taken));
+        let own_script = taken.iter().find_map(OwnScript::of_wait).map_or_default(|script| script.refusal());
+        let message = format!("{}{place}; gave up after {waited}{own_script}", messages::all_taken(&taken));
         let (reason, _) = SkipReason::of_busy_key(&taken[0].holders);
         log::warn!(code = MessageCode::Busy, reason = reason.reported_name(); "{message}");
     }
@@ -87,6 +94,14 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
 /// Returns a key whose holder waits for this process, so that the wait would never end.
 fn held_around(taken: &[TakenKey]) -> Option<&Key> {
     taken.iter().find(|taken| enclosing_run::outlasts_this_process(&taken.holders)).map(|taken| &taken.key)
+}
+
+/// Returns a key whose script has become this process, so that the wait would never end.
+fn held_for_this_process(taken: &[TakenKey]) -> Option<&Key> {
+    taken
+        .iter()
+        .find(|taken| OwnScript::of_wait(taken).is_some_and(|script| script.is_endless()))
+        .map(|taken| &taken.key)
 }
 
 /// The goal that the keys of a filter are free.

@@ -96,7 +96,7 @@ fn a_waiter_names_the_other_run_and_goes_on_when_that_is_killed(store: &Store) {
     let outer = Level::start(store, None, &[]);
     let first = Level::start(store, Some(&outer), &["--ttl", "2s"]);
     let mut waiter = Running::start(&mut outer.nested(store, &["k", "-c", "echo in"]));
-    waiter.await_message("'--shared'");
+    waiter.await_message(if store.url().contains("+quorum:") { "into one run" } else { "'--shared'" });
     first.run.signal(Signal::SIGKILL);
     let done = waiter.finish();
     assert_eq!((done.status.code(), &*done.stdout), (Some(0), "in\n"), "{done:#?}");

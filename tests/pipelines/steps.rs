@@ -101,6 +101,24 @@ fn a_record_keeps_its_last_owners_and_all_that_hold_the_key(store: &Store) {
 }
 
 #[test(quick(file, redis))]
+fn a_step_that_waits_for_its_turn_names_the_other_step(store: &Store) {
+    acquire(store);
+    let inside = store.holding("k", &["--owner", "pr"], STAY);
+    let other = store.holding("j", &[], STAY);
+    let waiters = [&["k"][..], &["k", "--or", "j"]]
+        .map(|keys| Running::start(&mut store.dlock(&[&["run", "--owner", "pr"], keys, &["--", "true"]].concat())));
+    let waiters = waiters.map(|mut waiter| {
+        waiter.await_message("as in a pipe, put both commands into one run");
+        waiter
+    });
+    inside.finish().is(0, "", "");
+    for waiter in waiters {
+        assert!(waiter.finish().status.success());
+    }
+    other.finish().is(0, "", "");
+}
+
+#[test(quick(file, redis))]
 fn an_acquire_that_a_pause_has_kept_out_does_not_count(store: &Store) {
     assert!(store.run(&["pause", "*", "--for", "1h"]).status.success());
     store.run(&["acquire", "k", "-n", "--owner", "pr"]).says(75, &["is paused"]);

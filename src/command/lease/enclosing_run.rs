@@ -34,8 +34,11 @@ pub(in crate::command) fn start_wait(
             Waiting,
             "'{key}' is held by the dlock run that started this job (pid {pid}); waiting for that run to end"
         );
-    } else if own_script.is_some_and(|script| !script.announce_wait()) {
-        return None;
+    } else if let Some(script) = own_script {
+        if !script.allows_wait() {
+            return None;
+        }
+        script.announce_wait();
     }
     Some(wait_progress::show(settings, std::slice::from_ref(key), lease))
 }

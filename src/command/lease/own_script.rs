@@ -39,14 +39,21 @@ pub(in crate::command) fn key_of(
     Ok(None)
 }
 
+/// The verb that waits for a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Run,
+    Acquire,
+    Wait,
+}
+
 /// The lease that a keeper holds for this process or for one of its ancestors.
 pub(in crate::command) struct OwnScript<'a> {
-    key: &'a Key,
+    taken: &'a TakenKey,
     holder: &'a Holder,
     /// The mode of the request.
     mode: Mode,
-    /// Whether the request is that of a run. `dlock acquire` enters no lease of a script.
-    is_run: bool,
+    verb: Verb,
 }
 
 impl<'a> OwnScript<'a> {
@@ -57,12 +64,17 @@ impl<'a> OwnScript<'a> {
         let is_joined =
             |holder: &Holder| options.details.terms.nested || owner.is_some_and(|owner| holder.belongs_to(owner));
         let mut own = Self::leases(taken).filter(|holder| !is_joined(holder));
-        Some(Self { key: &taken.key, holder: own.next()?, mode: options.mode, is_run: true })
+        Some(Self { taken, holder: own.next()?, mode: options.mode, verb: Verb::Run })
     }
 
     /// Finds that lease among the holders that keep `dlock acquire` out.
     pub(in crate::command) fn of_acquire(taken: &'a TakenKey, options: &RequestOptions) -> Option<Self> {
-        Some(Self { key: &taken.key, holder: Self::leases(taken).next()?, mode: options.mode, is_run: false })
+        Some(Self { taken, holder: Self::leases(taken).next()?, mode: options.mode, verb: Verb::Acquire })
+    }
+
+    /// Finds that lease among the holders that `dlock wait` waits for.
+    pub(in crate::command) fn of_wait(taken: &'a TakenKey) -> Option<Self> {
+        Some(Self { taken, holder: Self::leases(taken).next()?, mode: Mode::Exclusive, verb: Verb::Wait })
     }
 
     fn leases(taken: &TakenKey) -> impl Iterator<Item = &Holder> {
@@ -75,26 +87,28 @@ impl<'a> OwnScript<'a> {
     /// Returns the lease if the request is that of a shared run, and the lease is shared, too.
     pub(in crate::command) fn shared_lease(&self) -> Option<LeaseId> {
         let is_shared = self.holder.mode == Mode::Shared && self.mode == Mode::Shared;
-        (is_shared && !self.holder.revoked && self.is_run).then_some(self.holder.lease)
+        (is_shared && !self.holder.revoked && self.verb == Verb::Run).then_some(self.holder.lease)
     }
 
-    /// Returns whether the script has become this process, so that the lease lasts as long as a wait.
-    fn is_this_process(&self) -> bool {
-        self.holder.info.pid == std::process::id()
+    /// Returns whether a wait for this key can never end: the script has become this process, and its leases leave no room.
+    pub(in crate::command) fn is_endless(&self) -> bool {
+        !self.mode.fits(Self::leases(self.taken).filter(|holder| is_for_this_process(holder)).map(|holder| holder.mode))
     }
 
-    /// Tells the user that the request waits for its own script. Returns `false`, and says nothing, if it should not wait.
-    pub(in crate::command) fn announce_wait(&self) -> bool {
-        if self.shared_lease().is_some() || self.is_this_process() {
-            return false;
-        }
-        let (key, pid) = (self.key, self.holder.info.pid);
+    /// Returns whether the request should wait for this key.
+    pub(in crate::command) fn allows_wait(&self) -> bool {
+        self.shared_lease().is_none() && !self.is_endless()
+    }
+
+    /// Tells the user that the request waits, and that its own script holds the key.
+    pub(in crate::command) fn announce_wait(&self) {
+        let (key, pid) = (&self.taken.key, self.holder.info.pid);
+        let end = if is_for_this_process(self.holder) { "for another holder" } else { "until that script releases it" };
         log_error!(
             Waiting,
-            "'{key}' is held by the script around this dlock (pid {pid}); waiting until that script releases it{}",
+            "'{key}' is held by the script around this dlock (pid {pid}); waiting {end}{}",
             self.way_in()
         );
-        true
     }
 
     /// Returns the end of the message of a request that has given up.
@@ -104,14 +118,26 @@ impl<'a> OwnScript<'a> {
 
     /// Returns how to enter the lease, as the end of a message.
     fn way_in(&self) -> String {
-        if !self.is_run {
-            return "; a script cannot acquire a key twice, but 'dlock run' can enter its lease".into();
+        match self.verb {
+            Verb::Run => {}
+            Verb::Acquire => {
+                return "; a script cannot acquire a key twice, but 'dlock run' can enter its lease".into();
+            }
+            Verb::Wait => return String::new(),
         }
         let mode = match self.holder.mode {
             mode if mode.contains(self.mode) => String::new(),
             Mode::Slots(size) => format!(", and give this run '--slots {size}'"),
             _ => return "; to run inside its lease, give this run '--shared'".into(),
         };
-        format!("; to run inside its lease, export the id that 'dlock acquire' has printed as DLOCK_LEASE{mode}")
+        format!(
+            "; to run inside its lease, export the id that 'dlock acquire' has printed as DLOCK_LEASE{mode}; for \
+             several keys, give all calls the same '--owner'"
+        )
     }
+}
+
+/// Returns whether the script of this holder has become this process by `exec`.
+fn is_for_this_process(holder: &Holder) -> bool {
+    holder.info.pid == std::process::id()
 }

@@ -174,7 +174,9 @@ impl Acquisition<'_> {
             if options.details.terms.nested {
                 return turn::start_wait(store, &taken, &request);
             }
-            enclosing_run::start_wait(settings, &**store, key, level, OwnScript::of_run(&taken, &options))
+            let progress =
+                enclosing_run::start_wait(settings, &**store, key, level, OwnScript::of_run(&taken, &options))?;
+            Some(turn::add_notice(progress, store, &taken, &request))
         };
         let ended = wait::wait(claim, *self.limit, leases, self.events, &start_wait)?;
         if let End::Signal(_) = ended.end {

@@ -71,9 +71,24 @@ impl KeyPool {
                 // Another key may become free, even if this turn never ends.
                 return turn::start_wait(store, taken, request).or_else(|| Some(Box::new(())));
             }
-            let own_script = taken.iter().find_map(|taken| OwnScript::of_run(taken, &run.plan.request));
-            let waits = way_out(taken).is_none() && own_script.is_none_or(|script| script.announce_wait());
-            waits.then(|| wait_progress::show(settings, &self.keys, None))
+            let options = &run.plan.request;
+            let is_endless = |taken: &TakenKey| {
+                enclosing_run::way_out(&taken.holders).is_some()
+                    || OwnScript::of_run(taken, options).is_some_and(|script| script.is_endless())
+            };
+            let scripts: Vec<_> = taken.iter().filter_map(|taken| OwnScript::of_run(taken, options)).collect();
+            let can_enter = scripts.iter().any(|script| script.shared_lease().is_some());
+            if can_enter || !taken.is_empty() && taken.iter().all(is_endless) {
+                return None;
+            }
+            if let Some(script) = scripts.first() {
+                script.announce_wait();
+            }
+            let mut progress = wait_progress::show(settings, &self.keys, None);
+            for (key, request) in &requests {
+                progress = turn::add_notice(progress, store, &TakenKey::find(taken, key), request);
+            }
+            Some(progress)
         };
         let ended = wait::wait(claim, *run.limit, leases, run.events, &start_wait)?;
         let answer = ended.conclude(run.limit)?;

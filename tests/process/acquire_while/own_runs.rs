@@ -111,3 +111,36 @@ fn a_run_fails_after_the_lease_of_its_script_has_expired_but_not_after_that_of_a
     run(of_run.trim()).is(0, "in\n", "");
     run(&"1".repeat(32)).is(0, "in\n", "");
 }
+
+#[test(quick(file, redis))]
+fn a_run_after_exec_waits_for_another_slot_or_key(store: &Store) {
+    for (other, own, wanted) in [("k --slots 2", "k --slots 2", "k --slots 2"), ("b", "a", "a --or b")] {
+        let other: Vec<_> = other.split(' ').collect();
+        let holder = store.holding(other[0], &other[1..], "echo ready; cat >/dev/null");
+        let lines = format!(
+            r#""$DLOCK" acquire {own} --while $$ >/dev/null || exit; echo ready; exec "$DLOCK" run {wanted} -- echo in"#
+        );
+        let mut waiting = script(store, &lines);
+        waiting.await_message("waiting for another holder");
+        holder.finish().is(0, "", "");
+        assert_eq!(waiting.finish().stdout, "in\n");
+    }
+}
+
+#[test(quick(file, redis))]
+fn wait_says_at_once_that_its_script_holds_the_key(store: &Store) {
+    let mut waiting = script(store, &format!(r#"{ACQUIRE}; echo ready; "$DLOCK" wait k & read -r"#));
+    waiting.await_message(OWN_SCRIPT);
+    waiting.write_line("");
+    assert!(waiting.finish().status.success());
+    script(store, &format!(r#"{ACQUIRE}; echo ready; exec "$DLOCK" wait k"#)).finish().says(75, &[OWN_SCRIPT]);
+}
+
+#[test]
+fn a_run_of_two_keys_of_its_script_is_told_to_use_an_owner() {
+    let store = Store::new();
+    let lines = r#"for key in a b; do "$DLOCK" acquire $key --while $$ >/dev/null || exit; done; echo ready
+        "$DLOCK" run -n a --also b -- echo in; exit"#;
+    script(&store, lines).finish().says(75, &["'--owner'"]);
+    script(&store, &format!("export DLOCK_OWNER=me; {lines}")).finish().is(0, "in\n", "");
+}
