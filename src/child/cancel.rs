@@ -171,12 +171,13 @@ impl Cancel {
     ///
     /// All other processes are then steps. Otherwise dlock stops all processes, as after any such death.
     pub(super) fn spares_a_process(&mut self, number: i32, tree: Descendants, kill_after: Duration) -> bool {
-        let is_answer = self.stage == Stage::Requested && self.signal().is_some_and(|signal| signal as i32 == number);
-        if !is_answer || !self.may_trap || self.is_reload(kill_after) {
+        let Some(signal) = self.signal().filter(|signal| *signal as i32 == number) else { return false };
+        if self.stage != Stage::Requested || !self.may_trap || self.is_reload(kill_after) {
             return false;
         }
         self.has_died = true;
-        self.steps.append(&mut self.doubtful);
+        // A process that catches the signal has got it if it was there.
+        self.steps.extend(self.doubtful.extract_if(.., |process, _| process.has_signal_in("SigIgn", signal)));
         self.steps.append(&mut self.daemons);
         self.steps = self.find_steps(tree).into_iter().collect();
         let later = tree.all().into_iter().filter(|it| !self.steps.contains_key(it) && !it.is_dying());
@@ -211,6 +212,9 @@ impl Cancel {
         match self.stage {
             Stage::Planned(at) if at <= now => {
                 let output = RunOutput::of(Process::own());
+                // A new child has the handlers of its shell for a moment, so its action for the signal counts only now.
+                let survived = self.signal().filter(|_| !self.has_died);
+                self.doubtful.retain(|process, _| !survived.is_some_and(|signal| process.has_default_action(signal)));
                 let doubtful = mem::take(&mut self.doubtful).into_iter();
                 self.steps.extend(doubtful.filter(|(process, _)| tree.is_work(*process, &output)));
                 let recent_term = relay.recent_term(kill_after);

@@ -32,11 +32,11 @@ fn the_steps_of_a_command_with_a_trap_are_stopped_with_any_option(store: &Store)
     }
 }
 
-#[test]
+#[test(quick, ci, calm)]
 fn the_server_of_a_trap_outlives_a_command_that_dies_of_the_signal() {
     for is_for_group in [false, true] {
         let store = Store::new();
-        let trap = "sleep 5 >/dev/null 2>&1 & echo $!; sleep 1000 & echo $!; trap - TERM; kill $$";
+        let trap = "sleep 0.1; sleep 5 >/dev/null 2>&1 & echo $!; sleep 1000 & echo $!; trap - TERM; kill $$";
         let (mut dlock, step) = start(&store, &[], &format!("trap '{trap}' TERM; {QUIET_STEP}; wait"));
         // Until then, the step would handle the signal with the trap of its shell.
         wait_for("the start of the step", || {
@@ -73,10 +73,11 @@ fn a_step_gets_one_sigterm_and_is_killed_after_its_time() {
     }
 }
 
-#[test]
+#[test(quick, ci, calm)]
 fn the_work_that_a_trap_starts_may_finish() {
     let store = Store::new();
-    let (dlock, _) = start(&store, &["-q"], "trap '(sleep 0.5; echo undone) & exit 1' TERM; echo $$; read line");
+    let (dlock, _) =
+        start(&store, &["-q"], "trap 'sleep 0.1; (sleep 0.5; echo undone) & exit 1' TERM; echo $$; read line");
     witness_of(&dlock);
     killpg(dlock.pid(), SIGTERM).expect("dlock runs");
     dlock.finish().is(1, "undone\n", "");
@@ -164,7 +165,7 @@ fn ctrl_z_suspends_a_command_in_a_group_of_its_own_and_a_nested_run() {
         shell.args(["--norc", "--noprofile", "--noediting", "-i"]).env("PS1", "> ").env("HISTFILE", "/dev/null");
         let mut terminal = Terminal::start(&store, shell.current_dir(store.dir.path()));
         terminal.shows("> ");
-        terminal.types(&format!("mkfifo fifo; '{DLOCK}' run k -- {inner} sh -c 'echo rea''dy; cat fifo'\n"));
+        terminal.types(&format!("mkfifo fifo; '{DLOCK}' run k -- {inner} sh -c 'echo rea''dy; exec cat fifo'\n"));
         terminal.shows("ready");
         terminal.types("\u{1a}");
         terminal.shows("Stopped");

@@ -106,7 +106,7 @@ fn check(tree: &[Node], ending: Ending, output: &str) {
     let mut script = format!("{PRELUDE} {}", source(tree, &mut all));
     if let Ending::Trap { signal, .. } = ending {
         let name = &signal.as_str()["SIG".len()..];
-        write!(script, "$SIG{{{name}}} = sub {{ node 'server', 'Same', 0, 0, 0, sub {{}}; _exit 3 }};")
+        write!(script, "$SIG{{{name}}} = sub {{ select undef, undef, undef, 0.1; node 'server', 'Same', 0, 0, 0, sub {{}}; _exit 3 }};")
             .expect("a string grows");
     }
     script.push_str("tell_id 'command'; 1 while <STDIN>");
