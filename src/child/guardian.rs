@@ -312,6 +312,11 @@ impl GuardianLoop<'_> {
 
     /// Returns whether the guardian has a child besides the witness.
     fn has_children(&mut self) -> bool {
+        // Each run asks this, and mostly the witness is alone.
+        let is_single = |children: String| children.split_ascii_whitespace().count() == 1;
+        if self.relay.copies.witness.is_some() && process::read_proc("thread-self/children").is_some_and(is_single) {
+            return false;
+        }
         let Ok(children) = self.descendants().children() else {
             // Without the witness, wait(2) tells when the last child has ended.
             self.end_witness();

@@ -20,7 +20,7 @@ struct Cost {
 /// Update a value when dlock does less than before, or when it does more for a good reason.
 const COSTS: [Cost; 2] = [
     Cost { name: "instructions", of: instructions, on_files: 4.43, on_redis: 3.43 },
-    Cost { name: "system calls", of: system_calls, on_files: 4.33, on_redis: 4.38 },
+    Cost { name: "system calls", of: system_calls, on_files: 5.12, on_redis: 5.07 },
 ];
 
 /// How much more than the present value is an error.
