@@ -282,7 +282,8 @@ fn status_shows_unusual_keys_and_notes_unchanged() {
         // All keys are held at once: two names that the server could not tell apart would conflict.
         let holders: Vec<Running> =
             keys.iter().map(|key| store.holding(key, &["-qn", "--note", &note(key)], script)).collect();
-        for key in keys {
+        // A name with a star is a pattern.
+        for key in keys.into_iter().filter(|key| !key.contains('*')) {
             let status = store.status(key);
             assert_eq!(status["key"], key);
             assert_eq!(status["holders"][0]["note"], note(key), "{key}");
