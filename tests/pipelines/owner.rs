@@ -115,7 +115,8 @@ fn a_killed_run_leaves_the_lease_to_its_owner(store: &Store) {
     let lease = acquire(store, "1h");
     let inside = store.holding("k", &["--owner", "pr", "--ttl", "2s"], STAY);
     inside.signal(Signal::SIGKILL);
-    as_owner(store, "run", &["--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
+    // Without `-q`, this step would name the killed one if its level takes over two seconds to expire.
+    as_owner(store, "run", &["-q", "--", "sh", "-c", "echo $DLOCK_LEASE"]).is(0, &lease, "");
     store.run(&["unlock", "k", "--yes"]).says(0, &["was held by a script"]);
     assert_eq!(store.status("k")["held"], false);
 }

@@ -516,26 +516,18 @@ impl From<Output> for Done {
     }
 }
 
-/// A part of the notice that a run waits for another run inside the same lease.
-const TURN_NOTICE: &str = "; waiting for it. If both must run at once";
-
 /// The beginning of the warning that dlock has killed processes after `--kill-after`.
 pub(crate) const KILL_WARNING: &str = "killed the processes that had not ended";
 
 impl Done {
-    /// Checks the exit code, stdout and stderr. Ignores the notice of a long wait for a turn, which depends on speed.
+    /// Checks the exit code, stdout and stderr.
     #[track_caller]
     pub(crate) fn is(&self, code: i32, stdout: &str, stderr: &str) {
         self.observe(code, stdout);
         let output = Output {
             status: self.status,
             stdout: self.stdout.clone().into_bytes(),
-            stderr: self
-                .stderr
-                .split_inclusive('\n')
-                .filter(|line| !line.contains(TURN_NOTICE))
-                .collect::<String>()
-                .into(),
+            stderr: self.stderr.clone().into_bytes(),
         };
         Assert::new(output).code(code).stdout(stdout.to_owned()).stderr(stderr.to_owned());
     }
