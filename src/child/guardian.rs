@@ -457,9 +457,12 @@ impl GuardianLoop<'_> {
             if !self.has_children() {
                 return Err(self.finish(ChildEvent::Finished(status)));
             }
+            // Do this first. The witness may answer late, and a process that is killed meanwhile is no helper of the command.
+            let mut background = Background::new(awaited, status);
+            background.adopt(self.descendants());
             self.note_cancel_of_group();
             match status {
-                Status::Exited(_) => self.background = Some(Background::new(awaited, status)),
+                Status::Exited(_) => self.background = Some(background),
                 // dlock would answer the report with a stop of all processes.
                 Status::Killed(number)
                     if awaited != Awaited::All

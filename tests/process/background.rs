@@ -8,6 +8,7 @@ use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
+use super::signals::witness_of;
 use crate::support::activity::at_rest;
 use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Running, Store, await_number, child_of, command, has, is_alive, state, wait_for};
@@ -93,6 +94,23 @@ fn work_that_dies_of_a_signal_is_no_success(store: &Store) {
         assert_eq!(reported(store), json!(["ran", null, signal as i32, 0]));
         assert!(is_due(store), "{signal}");
     }
+}
+
+#[test(quick, ci)]
+fn work_that_is_killed_right_after_the_end_of_the_command_is_no_success() {
+    let store = Store::new();
+    let script = "sleep 1000 & echo $$; echo $!; read -r _";
+    let mut dlock = Running::start(&mut store.dlock(&["run", "k", "--wait-for-background", "--", "sh", "-c", script]));
+    let [command, work] = [(); 2].map(|()| dlock.read_line().and_then(|line| line.parse().ok()).expect("an id"));
+    let (guardian, witness) = (child_of(dlock.pid().as_raw()), witness_of(&dlock).as_raw());
+    // After the end of the command, the guardian waits for an answer of the witness. That is slow on an overloaded machine.
+    send(witness, SIGSTOP);
+    wait_for("the witness to stop", || state(witness) == Some('T'));
+    dlock.write_line("");
+    wait_for("the guardian to see the end", || state(command).is_none() && state(guardian) == Some('S'));
+    send(work, SIGKILL);
+    dlock.finish().died_of(SIGKILL);
+    assert!(is_due(&store));
 }
 
 #[test(quick(file, redis), ci(file, redis), calm)]
