@@ -177,7 +177,7 @@ impl Cancel {
         }
         self.has_died = true;
         // A process that catches the signal has got it if it was there.
-        self.steps.extend(self.doubtful.extract_if(.., |process, _| process.has_signal_in("SigIgn", signal)));
+        self.steps.extend(self.doubtful.extract_if(.., |process, _| process.signals("SigIgn").contains(signal)));
         self.steps.append(&mut self.daemons);
         self.steps = self.find_steps(tree).into_iter().collect();
         let later = tree.all().into_iter().filter(|it| !self.steps.contains_key(it) && !it.is_dying());

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGINT, SIGQUIT};
 
 use super::WatchedProcess;
-use crate::process::{SignalMask, Stat, read_proc};
+use crate::process::{Process, Stat, read_proc};
 
 /// The shells that run one command after the other, and sleep in wait(2) or sigsuspend(2) meanwhile.
 const SHELLS: [&str; 9] = ["ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "sh", "zsh"];
@@ -104,18 +104,14 @@ pub(super) fn is_asleep(process: WatchedProcess) -> bool {
 }
 
 pub(super) fn ignores_terminal(process: WatchedProcess) -> bool {
-    let ignored = signals(process, "SigIgn");
+    let ignored = Process::new(process.pid().as_raw()).signals("SigIgn");
     ignored.contains(SIGINT) && ignored.contains(SIGQUIT)
 }
 
 /// Returns whether a shell catches more signals than each shell does. bash does so for an `EXIT` trap, too.
 pub(super) fn has_traps(shell: WatchedProcess) -> bool {
-    let caught = signals(shell, "SigCgt");
+    let caught = Process::new(shell.pid().as_raw()).signals("SigCgt");
     Signal::iterator().any(|signal| caught.contains(signal) && ![SIGINT, SIGCHLD].contains(&signal))
-}
-
-fn signals(process: WatchedProcess, field: &str) -> SignalMask {
-    SignalMask::parse(&read_proc(&format!("{}/status", process.pid())).unwrap_or_default(), field)
 }
 
 pub(super) fn is_shell(process: WatchedProcess) -> bool {

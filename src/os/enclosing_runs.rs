@@ -95,5 +95,5 @@ fn waits_for(guardian: i32, dlock: i32, chain: &[i32]) -> bool {
 
 /// Returns whether a process ignores SIGINT, as the background jobs of a script do.
 fn is_background_job(pid: i32) -> bool {
-    Process::new(pid).has_signal_in("SigIgn", Signal::SIGINT)
+    Process::new(pid).signals("SigIgn").contains(Signal::SIGINT)
 }

@@ -64,15 +64,14 @@ impl Process {
         Stat::read(self.in_proc)?.start_if_alive()
     }
 
-    /// Returns whether the set with this `name` in its status has a signal.
-    pub(crate) fn has_signal_in(self, name: &str, signal: Signal) -> bool {
-        read_proc(&format!("{}/status", self.in_proc))
-            .is_some_and(|status| SignalMask::parse(&status, name).contains(signal))
+    /// Returns the set of signals with this `name` in its status. The set is empty if the process has ended.
+    pub(crate) fn signals(self, name: &str) -> SignalMask {
+        SignalMask::parse(&read_proc(&format!("{}/status", self.in_proc)).unwrap_or_default(), name)
     }
 
     /// Returns whether the process neither catches nor ignores a signal.
     pub(crate) fn has_default_action(self, signal: Signal) -> bool {
-        !self.has_signal_in("SigCgt", signal) && !self.has_signal_in("SigIgn", signal)
+        !self.signals("SigCgt").contains(signal) && !self.signals("SigIgn").contains(signal)
     }
 
     /// Returns whether the process has ended, or a signal to end it is pending.
