@@ -457,7 +457,8 @@ impl GuardianLoop<'_> {
             if !self.has_children() {
                 return Err(self.finish(ChildEvent::Finished(status)));
             }
-            // Do this first. The witness may answer late, and a process that is killed meanwhile is no helper of the command.
+            // Adopt the processes before asking the witness, which may answer late.
+            // Otherwise work that is killed meanwhile looks like a helper that the command has killed.
             let mut background = Background::new(awaited, status);
             background.adopt(self.descendants());
             self.note_cancel_of_group();
