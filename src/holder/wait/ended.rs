@@ -37,6 +37,7 @@ impl<F> Ended<F> {
         let (store, answer) = (Arc::clone(&wait.store), wait.answer.take());
         let (mut taken, taken_at) = (std::mem::take(&mut wait.taken), wait.taken_at);
         let (was_taken, confirmed_at) = (wait.state.was_taken, wait.state.confirmed_at);
+        let may_hold_key = wait.state.may_hold_key() && !matches!(self.end, End::Signal(_));
         drop(wait);
         for key in &mut taken {
             key.now = key.now.after(BootInstant::now().since(taken_at));
@@ -53,6 +54,9 @@ impl<F> Ended<F> {
         }
         let leave = |timeout| {
             let (key, level) = level.as_ref()?;
+            if may_hold_key {
+                return Some((key, give_back(&store, key, *level, limit.timeouts.store)));
+            }
             Some((key, leave_queue(&store, key, *level, timeout)))
         };
         match self.end {
@@ -151,6 +155,14 @@ fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Durat
         contended: if timeout >= RELEASE_TIMEOUT { WAITER_TTL } else { timeout },
         ..last_limits(timeout)
     };
+    release_until(store, key, level, None, limits)
+}
+
+/// Releases a lease that a request without an answer may have got. It would block the key for its whole ttl.
+///
+/// The store was too slow for that request, so it gets `timeout` again, and no hedge that could defeat the release.
+fn give_back(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Duration) -> Result<Released, StoreError> {
+    let limits = RequestLimits { overdue: timeout, slow: timeout, contended: timeout, ..last_limits(timeout) };
     release_until(store, key, level, None, limits)
 }
 

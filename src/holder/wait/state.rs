@@ -197,6 +197,11 @@ impl State {
         (!self.is_pending() || *latest <= now).then(|| end.clone())
     }
 
+    /// Returns whether the store answers, but may have granted the key to a request that got no answer.
+    pub(super) const fn may_hold_key(&self) -> bool {
+        self.is_unsettled && self.outage.is_none()
+    }
+
     /// Returns whether a request was sent and not answered yet.
     pub(super) const fn is_pending(&self) -> bool {
         matches!(self.step, Step::Try(_))

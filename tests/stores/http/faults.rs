@@ -164,6 +164,27 @@ fn a_write_that_is_pending_at_the_end_of_a_wait_leaves_no_lease(store: &Store) {
     assert_ne!(status["fence"], 0, "the write has not arrived yet: {status}");
 }
 
+/// On S3, the retry would need no write: its read shows the grant.
+#[test(all(kubernetes), calm)]
+fn a_grant_without_an_answer_is_given_back_after_retries_that_only_lose_races(store: &Store) {
+    let mut first_write = None;
+    let proxy = Proxy::before(store, move |kind| match first_write {
+        _ if kind != Kind::Write => Fate::Forward,
+        None => {
+            first_write = Some(Instant::now());
+            Fate::LoseReply
+        }
+        // The last retry is over after `-w`, `--store-timeout` and a quarter of a second.
+        Some(first) if first.elapsed() < Duration::from_millis(5300) => Fate::Refuse(409),
+        Some(_) => Fate::Delay(Duration::from_secs(1)),
+    });
+    let done = store.run(&["acquire", "-S", &proxy.url, "-w", "1s", "--store-timeout", "4s", "--ttl", "1h", "k"]);
+    let status = store.status("k");
+    assert_eq!(status["held"], false, "{done:#?}");
+    assert_ne!(status["fence"], 0, "the first write has taken effect: {status}");
+    done.says(75, &["gave up after 1s"]);
+}
+
 #[test(all(kubernetes, s3), calm)]
 fn a_free_key_is_not_reported_as_busy_after_throttling(store: &Store) {
     let mut is_first = true;
