@@ -23,7 +23,8 @@ use crate::sys::WaitStatus;
 /// How long the run waits before it names the process.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// The shortest and the longest time between two looks. The kernel does not report that a process has become a daemon.
+/// The shortest and the longest time between two looks. The kernel does not report that a process has become a daemon,
+/// or a child of the guardian.
 const MIN_INTERVAL: Duration = Duration::from_millis(1);
 const MAX_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -83,10 +84,10 @@ impl Background {
         }
     }
 
-    /// Returns when to look again, or `None` if only the end of a child can end the wait.
-    pub(super) fn next_look(&self) -> Option<BootInstant> {
+    /// Returns when to look again.
+    pub(super) fn next_look(&self) -> BootInstant {
         let now = BootInstant::now();
-        self.work.map(|_| now.after((now.since(self.since) / 4).clamp(MIN_INTERVAL, MAX_INTERVAL)))
+        now.after((now.since(self.since) / 4).clamp(MIN_INTERVAL, MAX_INTERVAL))
     }
 
     /// Returns the process that the run waits for, once it is time to tell the user.

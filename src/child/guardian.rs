@@ -388,7 +388,7 @@ impl GuardianLoop<'_> {
                 }
             }
             Progress::Done if background.look(tree) => {
-                self.next_look = background.next_look();
+                self.next_look = Some(background.next_look());
                 if let Some(work) = background.work_to_name() {
                     let name = process::program(work.in_proc).unwrap_or_else(|| "?".into());
                     self.send(&Report::Awaiting(Work { pid: work.pid.as_raw(), name }));

@@ -9,7 +9,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use super::signals::witness_of;
-use crate::support::activity::at_rest;
+use crate::support::activity::between_looks;
 use crate::support::terminal::Terminal;
 use crate::support::{DLOCK, Running, Store, await_number, child_of, command, has, is_alive, state, wait_for};
 
@@ -39,7 +39,7 @@ impl Job {
         let [command, work] = [(); 2].map(|()| dlock.read_line().and_then(|line| line.parse().ok()).expect("an id"));
         let guardian = child_of(dlock.pid().as_raw());
         wait_for("the end of the command", || state(command).is_none());
-        at_rest(&[guardian]);
+        between_looks(guardian);
         Self { dlock, guardian, work }
     }
 
@@ -110,6 +110,23 @@ fn work_that_is_killed_right_after_the_end_of_the_command_is_no_success() {
     wait_for("the guardian to see the end", || state(command).is_none() && state(guardian) == Some('S'));
     send(work, SIGKILL);
     dlock.finish().died_of(SIGKILL);
+    assert!(is_due(&store));
+}
+
+#[test(quick, ci)]
+fn work_that_is_killed_after_the_end_of_its_parent_is_no_success() {
+    let store = Store::new();
+    let work = "sh -c 'echo $$; read -r _; (sleep 1000 & echo $!); echo orphaned; read -r _'";
+    let mut job = Job::start_with(&store, &["--ttl", "1h"], work);
+    job.dlock.write_line("");
+    let orphan = job.dlock.read_line().and_then(|line| line.parse().ok()).expect("an id");
+    assert_eq!(job.dlock.read_line().as_deref(), Some("orphaned"));
+    // The kernel does not tell the guardian of its new child.
+    let before = between_looks(job.guardian);
+    wait_for("a look of the guardian", || between_looks(job.guardian) != before);
+    send(orphan, SIGKILL);
+    job.dlock.write_line("");
+    job.dlock.finish().died_of(SIGKILL);
     assert!(is_due(&store));
 }
 
@@ -202,7 +219,7 @@ fn ctrl_z_stops_the_work_and_fg_and_bg_continue_it() {
     let dlock = store.status("k")["holders"][0]["pid"].as_i64().and_then(|pid| pid.try_into().ok()).expect("a holder");
     let await_stopped = |is_stopped: bool| {
         wait_for("the job's state", || [dlock, work].iter().all(|pid| (state(*pid) == Some('T')) == is_stopped));
-        at_rest(&[child_of(dlock)]);
+        between_looks(child_of(dlock));
     };
     for word in ["fg\n", "fg\n", "bg\n"] {
         terminal.types("\u{1a}");

@@ -62,6 +62,19 @@ pub(crate) fn at_rest(pids: &[i32]) -> Vec<Activity> {
     now
 }
 
+/// Waits until a process that polls is between two looks, and returns what it has done so far.
+#[track_caller]
+pub(crate) fn between_looks(pid: i32) -> Activity {
+    let mut now = Activity::of(pid);
+    wait_for("a pause of the process", || {
+        let before = Activity::of(pid);
+        thread::sleep(IDLE_TIME);
+        now = Activity::of(pid);
+        before == now && !now.is_busy
+    });
+    now
+}
+
 /// Returns the targets of a process's open file descriptors.
 #[track_caller]
 pub(crate) fn open_files(pid: i32) -> Vec<String> {
