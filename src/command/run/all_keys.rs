@@ -19,7 +19,7 @@ use crate::config::settings::Settings;
 use crate::config::{EnclosingLeases, RequestOptions, RunOptions};
 use crate::event_loop::EventLoop;
 use crate::exit::ExitError;
-use crate::holder::wait::{self, Answer, Claim, End, Joining, TakenKey, WaitLimit};
+use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
 use crate::model::{BuildState, Key, Obstacle, Record, Refusal, Waiter};
 use crate::store::{Store, StoreError};
@@ -179,8 +179,8 @@ impl Acquisition<'_> {
             Some(turn::add_notice(progress, store, &taken, &request))
         };
         let ended = wait::wait(claim, *self.limit, leases, self.events, &start_wait)?;
-        if let End::Signal(_) = ended.end {
-            // Little time is left, and a lease blocks others for longer than a waiter does.
+        if ended.is_urgent() {
+            // A lease blocks others for longer than a waiter does.
             acquire::release_each(leases, &|_| None, false);
         }
         let answer = ended.conclude(self.limit)?;

@@ -29,6 +29,17 @@ pub(crate) struct Ended<F = Infallible> {
 }
 
 impl<F> Ended<F> {
+    /// Returns whether the run is over, and should release its other leases before [`Self::conclude`].
+    ///
+    /// After a signal little time is left, and the release of an unused lease may take long.
+    pub(crate) fn is_urgent(&self) -> bool {
+        match self.end {
+            End::Signal(_) => true,
+            End::Failed(_) => lock(&self.wait).state.may_hold_key(),
+            End::Answered | End::GaveUp | End::InDoubt(_) => false,
+        }
+    }
+
     /// Takes back what the wait has left in the store, and returns its result. `limit` gets what the wait has used of it.
     pub(crate) fn conclude(self, limit: &mut WaitLimit) -> Result<Answer<F>, StoreError> {
         let mut wait = lock(&self.wait);
@@ -163,7 +174,10 @@ fn leave_queue(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Durat
 /// The store was too slow for that request, so it gets `timeout` again, and no hedge that could defeat the release.
 fn give_back(store: &Arc<dyn Store>, key: &Key, level: LevelId, timeout: Duration) -> Result<Released, StoreError> {
     let limits = RequestLimits { overdue: timeout, slow: timeout, contended: timeout, ..last_limits(timeout) };
-    release_until(store, key, level, None, limits)
+    release_until(store, key, level, None, limits).inspect_err(|error| {
+        let doubt = "which a request without an answer may have got";
+        log_warn!(NotReleased, "cannot release '{key}', {doubt}: {error}; see 'dlock status'");
+    })
 }
 
 /// Returns the limits of a request after a wait. Hundreds of waiters may leave at once, so they open no connections for a last

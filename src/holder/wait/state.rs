@@ -58,6 +58,8 @@ pub(crate) struct State {
     may_write: bool,
     /// Whether a request for the key has got no answer, and may yet take effect. Only a further request can settle that.
     is_unsettled: bool,
+    /// The error of such a request, until the store has decided about the key. A crowded store answers, but decides nothing.
+    undecided: Option<StoreError>,
     /// Whether the store has found the key busy.
     pub(super) was_taken: bool,
     /// When it has last done so.
@@ -86,6 +88,7 @@ impl State {
             step_began: now,
             may_write,
             is_unsettled: false,
+            undecided: None,
             was_taken: false,
             confirmed_at: now,
             crowd: None,
@@ -149,9 +152,9 @@ impl State {
 
     fn time_out(&mut self, now: BootInstant) {
         let wait = self.limit.timeouts.wait.unwrap_or_default();
-        let end = match &self.crowd {
-            Some(crowd) if self.was_taken => End::InDoubt(timed_out(&crowd.error, wait)),
-            Some(crowd) => End::Failed(timed_out(&crowd.error, wait)),
+        let end = match (&self.crowd, &self.undecided) {
+            (Some(crowd), None) if self.was_taken => End::InDoubt(timed_out(&crowd.error, wait)),
+            (Some(Crowd { error, .. }), _) | (None, Some(error)) => End::Failed(timed_out(error, wait)),
             // An earlier wait of the run has used up the time.
             _ if self.limit.is_only_crowded => {
                 let error =
@@ -199,7 +202,7 @@ impl State {
 
     /// Returns whether the store answers, but may have granted the key to a request that got no answer.
     pub(super) const fn may_hold_key(&self) -> bool {
-        self.is_unsettled && self.outage.is_none()
+        self.undecided.is_some() && self.outage.is_none()
     }
 
     /// Returns whether a request was sent and not answered yet.
@@ -213,8 +216,11 @@ impl State {
         let took = now.since(self.step_began);
         // The wait for a silent server shows neither how fast the others are, nor that they still answer.
         let has_waited_in_vain = matches!(news, News::SomeTaken) && has_timed_out(last, took);
-        if matches!(last, Step::Try(_)) && !matches!(news, News::Failed(_)) && !has_waited_in_vain {
-            self.limit.note_latency(took);
+        if matches!(last, Step::Try(_)) && !matches!(news, News::Failed(_)) {
+            self.undecided = None;
+            if !has_waited_in_vain {
+                self.limit.note_latency(took);
+            }
         }
         match news {
             News::Granted if self.limit.end().is_some_and(|end| end.after(GRACE) < now) => {
@@ -247,7 +253,7 @@ impl State {
             // Another write was faster, so the store answers. That may have been an earlier one of this client.
             ErrorKind::Contended => {
                 self.outage = None;
-                self.is_unsettled |= may_be_done;
+                self.note_failure(may_be_done, &error);
                 self.limit.has_waited |= self.limit.waits();
                 Step::Sleep(retry_after.max(backoff_time(MAX_BACKOFF).saturating_sub(now.since(self.step_began))))
             }
@@ -255,7 +261,7 @@ impl State {
             // The end of `-w` has cut the try short.
             _ if !may_be_done && self.deadline().is_some_and(|deadline| deadline <= now) => Step::Stop,
             _ => {
-                self.is_unsettled |= may_be_done;
+                self.note_failure(may_be_done, &error);
                 self.unreachable(now, failed, error, retry_after)
             }
         }
@@ -269,6 +275,13 @@ impl State {
         }
         // A server that names a time answers, too.
         self.limit.waits() && (error.kind() == ErrorKind::Crowded || !retry_after.is_zero())
+    }
+
+    fn note_failure(&mut self, may_be_done: bool, error: &StoreError) {
+        if may_be_done {
+            self.is_unsettled = true;
+            self.undecided.get_or_insert_with(|| error.clone());
+        }
     }
 
     fn note_answer(&mut self) {

@@ -182,7 +182,37 @@ fn a_grant_without_an_answer_is_given_back_after_retries_that_only_lose_races(st
     let status = store.status("k");
     assert_eq!(status["held"], false, "{done:#?}");
     assert_ne!(status["fence"], 0, "the first write has taken effect: {status}");
-    done.says(75, &["gave up after 1s"]);
+    done.says(69, &["gave up after 1s"]);
+}
+
+#[test(all(kubernetes, s3), calm)]
+fn a_grant_without_an_answer_is_given_back_after_throttling(store: &Store) {
+    let mut first_write = None;
+    let proxy = Proxy::before(store, move |kind| match first_write {
+        None if kind == Kind::Write => {
+            first_write = Some(Instant::now());
+            Fate::LoseReply
+        }
+        Some(first) if first.elapsed() < Duration::from_secs(4) => Fate::RetryAfter(1),
+        _ => Fate::Forward,
+    });
+    store.run(&["acquire", "-S", &proxy.url, "-w", "2s", "--ttl", "1h", "k"]).says(69, &["gave up after 2s"]);
+    let status = store.status("k");
+    assert_eq!(status["held"], false);
+    assert_ne!(status["fence"], 0, "the first write has taken effect: {status}");
+}
+
+#[test(all(kubernetes), calm)]
+fn a_grant_without_an_answer_that_cannot_be_given_back_gets_a_warning(store: &Store) {
+    let mut fates = [Fate::LoseReply].into_iter();
+    let proxy = Proxy::before(store, move |kind| match kind {
+        Kind::Write => fates.next().unwrap_or(Fate::Refuse(409)),
+        _ => Fate::Forward,
+    });
+    let done = store.run(&["acquire", "-S", &proxy.url, "-w", "1s", "--store-timeout", "2s", "--ttl", "1h", "k"]);
+    assert_eq!(done.status.code(), Some(69), "{done:#?}");
+    assert!(done.stderr.starts_with("dlock: cannot release 'k', which a request without an answer"), "{done:#?}");
+    assert_eq!(store.status("k")["held"], true);
 }
 
 #[test(all(kubernetes, s3), calm)]
