@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt as _;
 
 use nix::sys::signal::Signal::{SIGHUP, SIGKILL, SIGSTOP, SIGTERM};
 use nix::sys::signal::{kill, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgid};
 
 use super::signals::{LISTENER, listener_of, witness_of};
 use crate::support::terminal::Terminal;
@@ -124,9 +124,17 @@ fn a_hangup_that_the_command_has_outlived_is_no_cancel() {
     assert!(is_alive(daemon));
 }
 
+/// Starts a step under `timeout`, and waits until the guardian has left the group of dlock. It can do that only after the start.
+fn start_step_in_own_group(store: &Store) -> (Running, i32) {
+    let (dlock, step) = start(store, &["--ttl", "3"], "timeout 1000 sh -c 'echo $$; exec sleep 1000'; true");
+    let guardian = Pid::from_raw(child_of(dlock.pid().as_raw()));
+    wait_for("the guardian to leave the group", || getpgid(Some(guardian)) == Ok(guardian));
+    (dlock, step)
+}
+
 #[test(quick(file, redis), ci(file, redis), calm)]
 fn a_step_in_a_group_of_its_own_ends_with_a_killed_group(store: &Store) {
-    let (dlock, step) = start(store, &["--ttl", "3"], "timeout 1000 sh -c 'echo $$; exec sleep 1000'; true");
+    let (dlock, step) = start_step_in_own_group(store);
     killpg(dlock.pid(), SIGKILL).expect("dlock runs");
     store.run(&["run", "k", "-c", &format!("kill -0 {step} 2>&- || echo alone")]).is(0, "alone\n", "");
     assert!(dlock.finish().stderr.contains("dlock was killed"));
@@ -134,7 +142,7 @@ fn a_step_in_a_group_of_its_own_ends_with_a_killed_group(store: &Store) {
 
 #[test(quick(redis), ci(redis), calm)]
 fn a_step_in_a_group_of_its_own_ends_with_the_lease_of_a_frozen_group(store: &Store) {
-    let (dlock, step) = start(store, &["--ttl", "3"], "timeout 1000 sh -c 'echo $$; exec sleep 1000'; true");
+    let (dlock, step) = start_step_in_own_group(store);
     killpg(dlock.pid(), SIGSTOP).expect("dlock runs");
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     assert_rule!(!is_alive(step), "{step} lives");
