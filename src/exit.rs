@@ -3,7 +3,7 @@
 use std::{fmt, io};
 
 use crate::codes::MessageCode;
-use crate::sys;
+use crate::os::sys;
 
 /// The exit codes of dlock itself.
 ///

@@ -6,8 +6,8 @@
 //!
 //! | module | what it does | what it may import |
 //! |---|---|---|
-//! | `os/`: [`clock`], [`process`], [`signal`], [`stdio`], [`sys`], [`user_file`] | foundations: the operating system, with all `unsafe` code but the entry point | foundations |
-//! | `events/`: [`event`], [`event_loop`], [`joint_deadline`] | foundations: events, the loop that waits for them, and the deadline of several leases | foundations |
+//! | [`os`] | foundations: the operating system, with all `unsafe` code but the entry point | foundations |
+//! | [`events`] | foundations: events, the loop that waits for them, and the deadline of several leases | foundations |
 //! | `codes`, [`secret`], `url_scheme`, `damaged_input` | foundations: codes of messages and findings, secrets, the schemes of stores, damaged input for tests | foundations |
 //! | [`model`] | the rules of a lock, without any I/O | nothing |
 //! | `job` | the rules of a job with `--schedule` or `--once-per`, without any I/O | `model` |
@@ -50,18 +50,14 @@ pub mod config;
 mod crontab;
 #[cfg(test)]
 mod damaged_input;
-mod events;
+pub mod events;
 pub mod exit;
 pub mod holder;
 mod job;
 mod keeper;
 pub mod model;
-mod os;
+pub mod os;
 pub mod output;
 pub mod secret;
 pub mod store;
 mod url_scheme;
-
-pub use self::events::{event, event_loop, joint_deadline};
-use self::os::timer;
-pub use self::os::{clock, process, signal, stdio, sys, user_file};

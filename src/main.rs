@@ -21,11 +21,11 @@ static ALLOCATOR: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 #[unsafe(no_mangle)]
 extern "C" fn main(count: c_int, arguments: *mut *mut c_char) -> c_int {
     // SAFETY: these are the arguments of the process, and no thread has been started.
-    let args = unsafe { dlock::sys::start(count, arguments) };
+    let args = unsafe { dlock::os::sys::start(count, arguments) };
     match dlock::command::main(&args) {
         ExitStatus::Code(code) => code.into(),
         ExitStatus::Signal(number) => {
-            dlock::sys::die_of(number);
+            dlock::os::sys::die_of(number);
             // The process survives the signal if it has the id 1 in a namespace. Exit with the code that a shell would
             // show.
             128 + number

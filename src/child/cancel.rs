@@ -13,12 +13,12 @@ use nix::unistd::Pid;
 
 use super::process_tree::{Descendants, send};
 use super::relay::{Delivery, Reach, Relay, SAME_SENDER};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit::END_REQUESTS;
+use crate::os::process::{self, Process};
 use crate::os::run_output::RunOutput;
-use crate::process::{self, Process};
-use crate::sys;
-use crate::timer::TICK;
+use crate::os::sys;
+use crate::os::timer::TICK;
 
 /// How much sooner than dlock the command may have handled a signal to their group.
 const HEAD_START: Duration = Duration::from_millis(20);

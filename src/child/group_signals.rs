@@ -10,9 +10,9 @@ use nix::sys::signal::{SigmaskHow, pthread_sigmask};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use super::witness::Witness;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit::END_REQUESTS;
-use crate::sys;
+use crate::os::sys;
 
 /// How long the guardian remembers a signal that was sent to the whole process group.
 ///

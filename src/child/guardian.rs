@@ -27,15 +27,15 @@ use super::process_tree::{self, Descendants};
 use super::relay::{Delivery, Relay};
 use super::witness::Witness;
 use super::{Environment, Policy, Program};
-use crate::clock::{self, BootInstant};
 use crate::codes::{log_error, log_warn};
-use crate::event::{ChildEvent, Status, SyscallError};
+use crate::events::event::{ChildEvent, Status, SyscallError};
 use crate::os::channel::{await_close, is_ready, is_unheard, receive, send};
+use crate::os::clock::{self, BootInstant};
 use crate::os::enclosing_runs::Awaited;
+use crate::os::process::{self, GUARDIAN_NAME};
 use crate::os::run_output;
-use crate::process::{self, GUARDIAN_NAME};
-use crate::sys::{self, SignalState, WaitStatus};
-use crate::timer::{TICK, Timer};
+use crate::os::sys::{self, SignalState, WaitStatus};
+use crate::os::timer::{TICK, Timer};
 
 /// The state of the guardian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Pid, access};
 
 use super::{Environment, Program};
-use crate::sys::{self, SignalState};
+use crate::os::sys::{self, SignalState};
 
 /// A program with its arguments and environment, as exec(3) takes them.
 pub(super) struct Launch {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::event::{ChildEvent, SyscallError};
+use crate::events::event::{ChildEvent, SyscallError};
 
 /// A message from dlock to the guardian.
 #[derive(Debug, Serialize, Deserialize)]

@@ -39,16 +39,16 @@ pub(crate) use self::relay::SAME_SENDER;
 use self::supervise::State;
 pub use self::supervise::{Policy, StopReason};
 pub(crate) use self::supervisor::Supervisor;
-use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
-use crate::event::{ChildEvent, Event, Status, SyscallError};
-use crate::event_loop::{EventLoop, Woken};
-use crate::joint_deadline::JointDeadline;
+use crate::events::event::{ChildEvent, Event, Status, SyscallError};
+use crate::events::event_loop::{EventLoop, Woken};
+use crate::events::joint_deadline::JointDeadline;
 use crate::os::channel;
 pub use crate::os::channel::MAX_FDS as MAX_SIGNS_OF_LIFE;
+use crate::os::clock::{BootInstant, Deadline};
 pub(crate) use crate::os::enclosing_runs::Awaited;
-use crate::process;
-use crate::sys::{self, SignalState};
+use crate::os::process;
+use crate::os::sys::{self, SignalState};
 
 /// How often dlock looks for orphans that have ended, if it is process 1.
 const REAP_INTERVAL: Duration = Duration::from_millis(500);
@@ -143,7 +143,7 @@ impl Guardian {
     ) -> io::Result<Option<Self>> {
         let previous_children = process_tree::children().map_err(|error| {
             let unlisted = || format!("/proc does not list the children of a process: {}", sys::words(&error));
-            io::Error::other(crate::process::missing_proc().map_or_else(unlisted, String::from))
+            io::Error::other(crate::os::process::missing_proc().map_or_else(unlisted, String::from))
         })?;
         prctl::set_child_subreaper(true)?;
         let (own_socket, guardian_socket) = channel::pair()?;

@@ -10,13 +10,13 @@ use nix::sys::signal::Signal::{self, SIGKILL};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getsid};
 
-use crate::clock::BootInstant;
 use crate::codes::log_warn;
-use crate::event::{Status, SyscallError};
+use crate::events::event::{Status, SyscallError};
+use crate::os::clock::BootInstant;
+use crate::os::process::{self, Process, Stat, read_proc};
 use crate::os::run_output::RunOutput;
-use crate::process::{self, Process, Stat, read_proc};
-use crate::sys::{self, WaitStatus};
-use crate::timer::TICK;
+use crate::os::sys::{self, WaitStatus};
+use crate::os::timer::TICK;
 
 /// The status of a child that [`kill_all`] has killed.
 pub(super) const KILLED: Status = Status::Killed(SIGKILL as i32);

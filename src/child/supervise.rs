@@ -7,9 +7,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT, SIGTERM};
 
 use super::relay::SAME_SENDER;
-use crate::clock::{BootInstant, Deadline};
-use crate::event::{ChildEvent, Event, NOT_IN_TIME, Status};
-use crate::joint_deadline::{JointDeadline, LeaseNumber};
+use crate::events::event::{ChildEvent, Event, NOT_IN_TIME, Status};
+use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
+use crate::os::clock::{BootInstant, Deadline};
 use crate::os::enclosing_runs::Awaited;
 
 /// How long the guardian may take to report a stop after the command's own time to end.
@@ -298,9 +298,9 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::{Action, Awaited, Policy, State, StopReason};
-    use crate::clock::{BootInstant, Deadline};
-    use crate::event::{ChildEvent, Event, Status};
-    use crate::joint_deadline::{JointDeadline, LeaseNumber};
+    use crate::events::event::{ChildEvent, Event, Status};
+    use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
+    use crate::os::clock::{BootInstant, Deadline};
     use nix::sys::signal::Signal::{SIGINT, SIGTERM, SIGWINCH};
     use std::sync::LazyLock;
     use std::time::Duration;

@@ -10,10 +10,10 @@ use super::message::{GuardianMessage, Work};
 use super::supervise::{Action, State};
 use super::waiting_signals::WaitingSignals;
 use super::{Guardian, News, Outcome, StopReason, release_stdin, release_stdout, warn_of_kill, warn_of_protected};
-use crate::clock::BootInstant;
-use crate::event::Event;
-use crate::event_loop::EventLoop;
-use crate::joint_deadline::JointDeadline;
+use crate::events::event::Event;
+use crate::events::event_loop::EventLoop;
+use crate::events::joint_deadline::JointDeadline;
+use crate::os::clock::BootInstant;
 
 /// The supervision of a command, which the caller may interrupt.
 pub(crate) struct Supervisor<'a> {

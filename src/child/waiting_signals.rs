@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 
 use super::message::GuardianMessage;
 use super::supervise::Action;
-use crate::clock::BootInstant;
 use crate::os::channel;
+use crate::os::clock::BootInstant;
 
 /// The signals that dlock has yet to send to the guardian, and when it has received them.
 #[derive(Default)]

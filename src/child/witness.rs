@@ -17,9 +17,9 @@ use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, close, setsid};
 use serde::{Deserialize, Serialize};
 
-use crate::clock::BootInstant;
 use crate::os::channel;
-use crate::sys;
+use crate::os::clock::BootInstant;
+use crate::os::sys;
 
 /// The name of the process. `pkill lock` must not find it: dlock would take that for a signal to the whole group.
 const NAME: &std::ffi::CStr = c"witness";

@@ -18,19 +18,19 @@ use super::lease::{acquire, enclosing_run, obstacle, replace};
 use super::view::json::{SCHEMA, millis, rfc3339};
 use super::{slips, store_id};
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::config::settings::Settings;
 use crate::config::{self, EnclosingLeases, RequestOptions};
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
 use crate::keeper::{Forked, Keeper, kept};
 use crate::model::{AcquireRequest, Key, Refusal};
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
+use crate::os::sys;
 use crate::output;
 use crate::store::{OpenMode, Store};
-use crate::sys;
 
 /// Acquires a lease for the calling process and prints its id.
 pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Result<ExitStatus, ExitError> {
@@ -233,5 +233,5 @@ fn print_lease(lease: &Lease, json: bool) -> io::Result<()> {
 fn caller() -> (Option<Pid>, Option<String>) {
     // The process id is 0 if the caller is in another process namespace.
     let caller = Some(getppid()).filter(|pid| pid.as_raw() > 0);
-    (caller, caller.and_then(|pid| crate::process::program(pid.as_raw())))
+    (caller, caller.and_then(|pid| crate::os::process::program(pid.as_raw())))
 }

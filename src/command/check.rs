@@ -2,11 +2,11 @@
 
 use super::lease::script_lease;
 use crate::cli::args;
-use crate::clock::{BootInstant, Deadline};
 use crate::codes::log_warn;
 use crate::config::LeaseName;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
+use crate::os::clock::{BootInstant, Deadline};
 use crate::store::{OpenMode, OwnLevel};
 
 /// The output for a lease that does not expire.

@@ -39,13 +39,13 @@ use crate::cli::parser::{self, Parsed};
 use crate::codes::MessageCode;
 use crate::config;
 use crate::config::settings::Settings;
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder;
 use crate::job::Zone;
+use crate::os::signal::PendingSignal;
 use crate::os::{forced_exit, progress, zone_files};
 use crate::output::{self, Level, Stream, Verbosity};
-use crate::signal::PendingSignal;
 #[cfg(feature = "nfs")]
 use crate::store::nfs;
 use crate::store::{ErrorKind, OpenMode, RefreshingStore, Store, StoreError};

@@ -11,13 +11,13 @@ use super::view::paused_keys::{Selected, change_all, select};
 use super::view::scan::Reader;
 use super::view::{default_store, messages, similar_key};
 use crate::cli::args;
-use crate::clock::{self, BootInstant};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, pauses};
 use crate::model::{EventKind, Holder, Key, Pause, Record};
+use crate::os::clock::{self, BootInstant};
 use crate::store::{OpenMode, Reach, Store, StoreError};
 
 /// The time between two reads of the keys that are still held.

@@ -7,15 +7,15 @@ use nix::sys::signal::Signal;
 use super::store_id;
 use super::view::messages;
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::codes::{log_info, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
-use crate::event::Event;
-use crate::event_loop::Woken;
+use crate::events::event::Event;
+use crate::events::event_loop::Woken;
 use crate::exit::{Code, ExitError, ExitStatus};
+use crate::os::clock::BootInstant;
+use crate::os::sys;
 use crate::store::{OpenMode, SetupOutcome};
-use crate::sys;
 
 /// Prepares the store, and prints its id.
 ///

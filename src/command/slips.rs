@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 
 use crate::codes::log_info;
 use crate::config::slips::Slip;
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::model::{JobNote, Key, MarkName};

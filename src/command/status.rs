@@ -18,18 +18,18 @@ use super::view::scan::{Reader, Scan};
 use super::view::waiting_holders::WaitingHolders;
 use super::view::{job_state, messages, similar_key};
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::config;
 use crate::config::settings::Settings;
-use crate::event::Event;
-use crate::event_loop::{EventLoop, Woken};
+use crate::events::event::Event;
+use crate::events::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Key, OwnerInfo, Record, Timestamp};
+use crate::os::clock::BootInstant;
+use crate::os::sys;
 use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live};
 use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
-use crate::sys;
 
 /// The columns of the table, which has a row for each holder and each waiter.
 const COLUMNS: [Column; 9] = [

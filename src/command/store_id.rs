@@ -13,7 +13,7 @@ use super::{open_store, retry};
 use crate::codes::FindingId;
 use crate::config::settings::Settings;
 use crate::config::{self, Setting};
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::holder::{self, MAX_BACKOFF, REQUEST_TIMEOUT};

@@ -9,13 +9,13 @@ use log::LevelFilter;
 
 use super::view::messages;
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_info, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Holder, Key, LeaseId, Record, Waiter};
+use crate::os::clock::BootInstant;
 use crate::output::{self, Level, Line, Stream, Terminal, live};
 use crate::store::{OpenMode, Store, WaitFor};
 

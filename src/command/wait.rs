@@ -12,7 +12,6 @@ use super::view::follow::{Update, follow};
 use super::view::key_filter::KeyFilter;
 use super::view::messages;
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::config;
 use crate::config::settings::Settings;
@@ -20,6 +19,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::model::{Key, LevelId, Record, SkipReason, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 
 /// The longest time between two reads of a store without spare connections, if it answers quickly.

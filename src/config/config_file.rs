@@ -17,8 +17,8 @@ use super::spelling::hint;
 use super::{absolute, config, duration, pipe, secret_file, store_id};
 use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
+use crate::os::sys;
 use crate::store::StoreUrl;
-use crate::sys;
 use crate::url_scheme::split_directory;
 
 /// The environment variable that names the config file.

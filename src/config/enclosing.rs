@@ -8,7 +8,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode
 use super::config;
 use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, LevelId};
-use crate::process::ProcessIdentity;
+use crate::os::process::ProcessIdentity;
 
 /// What stands for the store in an entry that names a level.
 const LEVEL: &str = "level";

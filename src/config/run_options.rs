@@ -18,8 +18,8 @@ use crate::codes::log_warn;
 use crate::exit::{Code, ExitError};
 use crate::holder::Timeouts;
 use crate::model::{Details, Fence, Key, Mode, OwnerInfo};
+use crate::os::process::ProcessIdentity;
 use crate::output;
-use crate::process::ProcessIdentity;
 
 /// The longest note in bytes. The notes of all waiters are stored in one record.
 const MAX_NOTE: usize = 1000;

@@ -12,8 +12,8 @@ use nix::unistd::{Gid, Group};
 use super::config;
 use crate::codes::log_warn;
 use crate::exit::ExitError;
+use crate::os::{sys, user_file};
 use crate::secret::Secret;
-use crate::{sys, user_file};
 
 /// The mode bits that let the group and all other users read a file.
 const GROUP_READ: u32 = 0o040;

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use crate::cli::{args, parser};
 use crate::codes::log_warn;
-use crate::sys;
+use crate::os::sys;
 
 /// The variables that a user may set, each with names that are often used in its place.
 ///

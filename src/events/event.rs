@@ -1,13 +1,13 @@
-//! The events of a run. They all arrive at one [loop](crate::event_loop).
+//! The events of a run. They all arrive at one [loop](crate::events::event_loop).
 
 use std::{fmt, io};
 
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::clock::Deadline;
-use crate::joint_deadline::LeaseNumber;
-use crate::sys;
+use crate::events::joint_deadline::LeaseNumber;
+use crate::os::clock::Deadline;
+use crate::os::sys;
 
 /// An event of a run.
 #[derive(Clone, Debug, PartialEq)]

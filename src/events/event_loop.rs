@@ -11,11 +11,11 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::clock::BootInstant;
 use crate::codes::log_warn;
-use crate::event::{Event, SyscallError};
-use crate::signal::{self, PendingSignal, SignalReader};
-use crate::timer::{TICK, Timer};
+use crate::events::event::{Event, SyscallError};
+use crate::os::clock::BootInstant;
+use crate::os::signal::{self, PendingSignal, SignalReader};
+use crate::os::timer::{TICK, Timer};
 
 /// Sends events from other threads to an [`EventLoop`].
 #[derive(Clone, Debug)]
@@ -232,8 +232,8 @@ impl fmt::Debug for EventLoop {
 #[cfg(test)]
 mod tests {
     use super::{EventLoop, Woken};
-    use crate::clock::BootInstant;
-    use crate::event::Event;
+    use crate::events::event::Event;
+    use crate::os::clock::BootInstant;
     use nix::poll::PollFlags;
     use std::os::fd::AsFd;
     use std::os::unix::net::UnixStream;

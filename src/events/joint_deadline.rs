@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::clock::Deadline;
+use crate::os::clock::Deadline;
 
 /// Identifies a lease among all that this process has acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ impl JointDeadline {
 #[cfg(test)]
 mod tests {
     use super::{JointDeadline, LeaseNumber};
-    use crate::clock::{BootInstant, Deadline};
+    use crate::os::clock::{BootInstant, Deadline};
     use std::time::Duration;
 
     #[test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::limits::{Haste, RequestLimits};
 use super::{Lease, release_until};
-use crate::clock::BootInstant;
 use crate::model::{CommandExit, Released};
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
 use crate::os::mutex::lock;
 use crate::store::StoreError;

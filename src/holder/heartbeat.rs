@@ -7,15 +7,15 @@ use std::{io, mem, thread};
 
 use super::renewals::{Loss, Renewals};
 use super::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff, host_time};
-use crate::clock::{BootInstant, Deadline};
 use crate::codes::{log_info, log_warn};
-use crate::event::Event;
-use crate::event_loop::EventSender;
-use crate::joint_deadline::LeaseNumber;
+use crate::events::event::Event;
+use crate::events::event_loop::EventSender;
+use crate::events::joint_deadline::LeaseNumber;
 use crate::model::{JobNote, Key, LeaseId, LevelId, LevelState, Mark, OwnerInfo, Timestamp, next_span};
+use crate::os::clock::{BootInstant, Deadline};
 use crate::os::mutex::lock;
+use crate::os::sys;
 use crate::store::{Store, WaitFor};
-use crate::sys;
 
 /// The delay before dlock watches the store for an unlock. Shorter commands do not need that connection.
 const WATCH_DELAY: Duration = Duration::from_millis(500);

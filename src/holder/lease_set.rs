@@ -9,9 +9,9 @@ use std::time::Duration;
 use super::Lease;
 use super::heartbeat::Heartbeat;
 use super::pause_watch::PauseWatch;
-use crate::event::Event;
-use crate::event_loop::EventLoop;
-use crate::joint_deadline::{JointDeadline, LeaseNumber};
+use crate::events::event::Event;
+use crate::events::event_loop::EventLoop;
+use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
 use crate::model::{CommandExit, Key, LevelState, Released};
 use crate::store::{Store, StoreError};
 

@@ -28,10 +28,10 @@ pub use self::release::release;
 pub(crate) use self::release::release_until;
 pub(crate) use self::request::send_briefly;
 use self::wait::{Answer, Claim, Joining, TakenKey, WaitLimit};
-use crate::clock::{self, BootInstant, Deadline};
-use crate::event_loop::{EventLoop, EventSender};
-use crate::joint_deadline::LeaseNumber;
+use crate::events::event_loop::{EventLoop, EventSender};
+use crate::events::joint_deadline::LeaseNumber;
 use crate::model::{AcquireRequest, Fence, Grant, Holder, HostTime, Key, LeaseId, LevelId, Refusal};
+use crate::os::clock::{self, BootInstant, Deadline};
 pub use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::store::{self, Store, StoreError};
 

@@ -8,11 +8,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use super::{Lease, MAX_BACKOFF, RELEASE_TIMEOUT, send_briefly};
-use crate::clock::{BootInstant, Deadline};
 use crate::codes::{log_info, log_warn};
-use crate::joint_deadline::LeaseNumber;
+use crate::events::joint_deadline::LeaseNumber;
 use crate::model::{Grant, Holder, Key, LevelId, Renewed};
-use crate::signal;
+use crate::os::clock::{BootInstant, Deadline};
+use crate::os::signal;
 use crate::store::{Store, StoreError};
 
 /// The renewal of an owner's level. It ends when this is dropped.

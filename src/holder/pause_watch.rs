@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use crate::event::Event;
-use crate::event_loop::EventSender;
+use crate::events::event::Event;
+use crate::events::event_loop::EventSender;
 use crate::model::Key;
-use crate::signal;
+use crate::os::signal;
 use crate::store::{Store, StoreError};
 
 /// The time between two reads.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::limits::RequestLimits;
 use super::request::{Reply, Request};
 use super::{REQUEST_TIMEOUT, retry_on};
-use crate::clock::BootInstant;
 use crate::model::{CommandExit, Key, LevelId, Released};
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
 use crate::store::{ErrorKind, Store, StoreError};
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::limits::RequestLimits;
 use super::request::{Reply, Request};
-use crate::clock::{self, BootInstant, Deadline, jitter};
-use crate::event::NOT_IN_TIME;
+use crate::events::event::NOT_IN_TIME;
 use crate::model::{Key, LevelId, Renewed};
+use crate::os::clock::{self, BootInstant, Deadline, jitter};
 use crate::os::send_time;
 use crate::store::{Store, StoreError};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::limits::RequestLimits;
 use super::{MAX_BACKOFF, backoff_after_refusals};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::ErrorKind;
 use crate::store::retry::backoff_time;
 

@@ -3,7 +3,7 @@
 use nix::unistd::gethostname;
 
 use crate::model::{Holder, KeeperProcesses};
-use crate::process::{self, ProcessIdentity};
+use crate::os::process::{self, ProcessIdentity};
 
 /// Returns the names under which this process, as a keeper, and the one that it guards are noted with their lease.
 pub(super) fn processes(guarded: i32) -> Option<KeeperProcesses> {

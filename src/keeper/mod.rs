@@ -27,16 +27,16 @@ use self::release_notice::{Listener, Notice};
 use self::watched::WatchedProcess;
 use self::work::Work;
 use crate::child::{Awaited, Policy};
-use crate::clock::{BootInstant, Deadline};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::RequestOptions;
 use crate::config::settings::Settings;
-use crate::event::{Event, NOT_IN_TIME};
-use crate::event_loop::{EventLoop, Woken};
+use crate::events::event::{Event, NOT_IN_TIME};
+use crate::events::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{Lease, LeaseSet};
 use crate::model::{self, AcquireRequest, CommandExit, Details, EventKind, Holder, Key};
-use crate::process::{self, KEEPER_NAME, Stat};
+use crate::os::clock::{BootInstant, Deadline};
+use crate::os::process::{self, KEEPER_NAME, Stat};
 
 /// How often the keeper looks whether the process has ended.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

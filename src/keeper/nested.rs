@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use super::WatchedProcess;
 use super::orphans::tells_of_signal;
 use super::work::TRAP_TIME;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The commands, each after its parent.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use super::WatchedProcess;
 use super::relations::{
     has_marks_of_job, ignores_terminal, is_fork, is_plain_command, is_shell, last_pipeline, program_file,
 };
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The exit codes by which programs report SIGHUP, SIGINT and SIGTERM.
 const SIGNAL_CODES: [i32; 3] = [128 + libc::SIGHUP, 128 + libc::SIGINT, 128 + libc::SIGTERM];

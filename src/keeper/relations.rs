@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGINT, SIGQUIT};
 
 use super::WatchedProcess;
-use crate::process::{Process, Stat, read_proc};
+use crate::os::process::{Process, Stat, read_proc};
 
 /// The shells that run one command after the other, and sleep in wait(2) or sigsuspend(2) meanwhile.
 const SHELLS: [&str; 9] = ["ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "sh", "zsh"];

@@ -12,11 +12,11 @@ use nix::unistd::Pid;
 use rustix::process::{PidfdFlags, pidfd_open};
 
 use crate::child::{Policy, children_of, warn_of_kill, warn_of_protected};
-use crate::clock::{BootInstant, Deadline};
+use crate::os::clock::{BootInstant, Deadline};
+use crate::os::process::{self, KEEPER_NAME, Stat};
+use crate::os::sys;
 use crate::os::tasks::Tasks;
-use crate::process::{self, KEEPER_NAME, Stat};
-use crate::sys;
-use crate::timer::TICK;
+use crate::os::timer::TICK;
 
 /// How often to look for the end of a process that has survived SIGKILL.
 const SURVIVOR_INTERVAL: Duration = Duration::from_millis(100);

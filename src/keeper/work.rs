@@ -22,8 +22,8 @@ use super::WatchedProcess;
 use super::nested::Nested;
 use super::orphans::{Ending, Orphans};
 use super::relations::{awaited_children, feeds, has_traps, is_asleep, is_shell, last_pipeline};
-use crate::clock::BootInstant;
-use crate::process;
+use crate::os::clock::BootInstant;
+use crate::os::process;
 
 /// The time from the end of a command to the next look, in which a shell starts the next one.
 const FIRST_INTERVAL: Duration = Duration::from_millis(1);

@@ -12,7 +12,7 @@ use nix::sys::socket::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::sys;
+use crate::os::sys;
 
 /// The maximum length of a message in bytes. The changes to the environment of a command are only a few keys and ids.
 const MAX_MESSAGE: usize = 128 << 10;

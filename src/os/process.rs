@@ -12,8 +12,8 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, gethostname};
 
 use super::mutex::lock;
-use crate::clock::{self, BootInstant};
-use crate::sys;
+use crate::os::clock::{self, BootInstant};
+use crate::os::sys;
 
 /// The name that the guardian gives itself, which its descendants see in `/proc`.
 pub const GUARDIAN_NAME: &std::ffi::CStr = c"lock-guardian";

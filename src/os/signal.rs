@@ -14,9 +14,9 @@ use signal_hook::iterator::backend::SignalDelivery;
 use signal_hook::iterator::exfiltrator::SignalOnly;
 
 use super::forced_exit::{self, END_REQUESTS};
-use crate::event::Event;
-use crate::event_loop::EventSender;
-use crate::sys;
+use crate::events::event::Event;
+use crate::events::event_loop::EventSender;
+use crate::os::sys;
 
 /// The signals that dlock handles, besides SIGINT.
 const FORWARDED: [Signal; 8] = [SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGWINCH, SIGCONT, SIGTSTP];
@@ -117,7 +117,7 @@ pub fn with_signals_blocked<T>(operation: impl FnOnce() -> io::Result<T>) -> io:
 /// That has no effect if another thread takes these signals.
 #[cfg(feature = "kubernetes")]
 pub(crate) fn with_end_deferred<T>(operation: impl FnOnce(&dyn Fn() -> bool) -> T) -> io::Result<T> {
-    use crate::process::{SignalMask, read_proc};
+    use crate::os::process::{SignalMask, read_proc};
     let previous_mask = SigSet::thread_get_mask()?;
     let ends = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter();
     let deferred: SigSet = ends.filter(|end| !previous_mask.contains(*end) && !sys::is_ignored(*end)).collect();

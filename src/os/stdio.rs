@@ -10,7 +10,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use nix::sys::stat::{FileStat, fstat};
 
-use crate::sys;
+use crate::os::sys;
 
 /// The standard streams of this process, as far as there is another end.
 #[derive(Debug)]

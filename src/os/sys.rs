@@ -18,7 +18,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, pthread_sigmask};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, getppid};
 
-use crate::event::Status;
+use crate::events::event::Status;
 
 /// Signals that report a failed write: to a closed pipe, or beyond the maximum size of a file.
 ///

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// How often a loop looks at the clock after its timer or `poll` has failed.
 ///

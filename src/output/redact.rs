@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::{Mutex, OnceLock};
 
 use crate::os::mutex::lock;
-use crate::sys;
+use crate::os::sys;
 use crate::url_scheme::{Scheme, is_in_scheme, split_go_login};
 
 /// The arguments that contain a secret.

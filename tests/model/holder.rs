@@ -11,13 +11,13 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::support::ask;
-use dlock::clock::{BootInstant, Deadline};
-use dlock::event::Event;
-use dlock::event_loop::{EventLoop, Woken};
+use dlock::events::event::Event;
+use dlock::events::event_loop::{EventLoop, Woken};
 use dlock::holder::{self, Acquired, Lease, LeaseSet, Timeouts};
 use dlock::model::{
     AcquireRequest, Clock, Fence, Key, LeaseId, LevelId, OwnerInfo, Record, Released, Role, Ticket, Timestamp, WaitMode,
 };
+use dlock::os::clock::{BootInstant, Deadline};
 use dlock::store::{
     Capabilities, Diagnosis, ErrorKind, Observer, RecordBackend, RecordStore, Scope, Store, StoreError, WaitFor,
 };

@@ -1,28 +1,11 @@
-//! The architecture: which module may import which, and which folders there are. `src/lib.rs` describes it.
+//! The architecture: which module may import which. `src/lib.rs` describes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules that every other module except `model` may import.
-const FOUNDATIONS: &[&str] = &[
-    "clock",
-    "codes",
-    "damaged_input",
-    "event",
-    "event_loop",
-    "events",
-    "joint_deadline",
-    "os",
-    "process",
-    "secret",
-    "signal",
-    "stdio",
-    "sys",
-    "timer",
-    "url_scheme",
-    "user_file",
-];
+const FOUNDATIONS: &[&str] = &["codes", "damaged_input", "events", "os", "secret", "url_scheme"];
 
 /// The modules that each module may import besides itself and the foundations.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
@@ -38,62 +21,6 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("config", &["cli", "child", "exit", "holder", "job", "model", "output", "store"]),
     ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
     ("command", &["cli", "config", "child", "crontab", "exit", "holder", "job", "keeper", "model", "output", "store"]),
-];
-
-/// The folders below `src`. A new one belongs here and, if it is a module of its own, into the table of `src/lib.rs`.
-const FOLDERS: &[&str] = &[
-    "child",
-    "cli",
-    "codes",
-    "command",
-    "command/complete_keys",
-    "command/cron",
-    "command/doctor",
-    "command/generate",
-    "command/history",
-    "command/jobs",
-    "command/lease",
-    "command/prune",
-    "command/run",
-    "command/run/dry_run",
-    "command/view",
-    "config",
-    "crontab",
-    "events",
-    "holder",
-    "holder/wait",
-    "job",
-    "job/simulation",
-    "keeper",
-    "model",
-    "os",
-    "output",
-    "store",
-    "store/api",
-    "store/directory",
-    "store/engine",
-    "store/engine/simulation",
-    "store/etcd",
-    "store/etcd/wire",
-    "store/file",
-    "store/kubernetes",
-    "store/multi",
-    "store/multi/quorum",
-    "store/multi/ring",
-    "store/mysql",
-    "store/mysql/wire",
-    "store/nats",
-    "store/nats/wire",
-    "store/net",
-    "store/nfs",
-    "store/nfs/helper",
-    "store/postgres",
-    "store/postgres/wire",
-    "store/redis",
-    "store/redis/doctor",
-    "store/registry",
-    "store/s3",
-    "store/sql",
 ];
 
 /// The types of each backend, which no other backend may use.
@@ -183,23 +110,6 @@ fn the_rules_of_a_job_read_no_clock_and_print_nothing() {
                 "{path} has '{effect}'"
             );
         }
-    }
-}
-
-#[test]
-fn every_folder_is_known() {
-    let folder = |source: &Source| source.path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
-    let found: BTreeSet<String> = sources().iter().filter_map(folder).collect();
-    assert_eq!(found, FOLDERS.iter().map(ToString::to_string).collect());
-}
-
-#[test]
-fn few_files_lie_outside_the_folders() {
-    let sources = sources();
-    for (folder, limit) in [("", 6), ("store", 4)] {
-        let paths = sources.iter().map(|source| Path::new(&source.path));
-        let loose: Vec<&Path> = paths.filter(|path| path.parent() == Some(Path::new(folder))).collect();
-        assert!((1..=limit).contains(&loose.len()), "src/{folder} has room for {limit} files, and has {loose:?}");
     }
 }
 

@@ -14,10 +14,10 @@ use std::time::Duration;
 use self::bash::{Insertion, Line};
 use crate::cli::args;
 use crate::cli::parser::{self, KeyPlace};
-use crate::clock::BootInstant;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 use crate::output;
 use crate::store::{OpenMode, Scope, Store, StoreError};
 

@@ -16,7 +16,7 @@ use crate::crontab::calls::{self, Call};
 use crate::crontab::conversion::{DISPATCHER_OPTIONS, is_dispatcher};
 use crate::crontab::wrappers::is_assignment;
 use crate::crontab::{self, Crontab, Entry, Remark, Variable, false_alarms, is_in, variables_above};
-use crate::sys;
+use crate::os::sys;
 
 const GUARD: &str = "if this test is false, the job fails and gives an alarm, while cron is silent; write 'if TEST; then …; \
                      fi', and add '@%H' to the name if the result depends on the host";

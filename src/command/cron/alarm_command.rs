@@ -19,7 +19,8 @@ use super::notification::{Notification, Subject};
 use super::runs::set_variables;
 use crate::command::view::messages;
 use crate::exit::ExitError;
-use crate::{config, output, signal};
+use crate::os::signal;
+use crate::{config, output};
 
 /// How long the command may run.
 pub(super) const MAX_RUN: Duration = Duration::from_secs(60);

@@ -16,12 +16,12 @@ use super::reload::Refusal;
 use super::reporter::Reporter;
 use super::state::States;
 use super::tell::tell;
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::command::view::messages;
 use crate::holder::host_time;
 use crate::job::Message;
 use crate::model::{Fence, Key};
+use crate::os::clock::BootInstant;
 
 /// How long the store may fail before that is an alarm.
 const LONG_OUTAGE: Duration = Duration::from_mins(5);

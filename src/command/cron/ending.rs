@@ -9,9 +9,9 @@ use nix::sys::signal::Signal;
 use super::runs::Runs;
 use super::tell::tell;
 use crate::child::SAME_SENDER;
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_warn};
 use crate::command::view::messages;
+use crate::os::clock::BootInstant;
 
 /// The state after the first request to end.
 pub(super) struct Ending {

@@ -6,14 +6,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::clock;
 use crate::codes::{MessageCode, log_warn};
 use crate::config::Overrides;
 use crate::crontab::Remark;
 use crate::exit::{Code, ExitError};
+use crate::os::clock;
+use crate::os::sys;
+use crate::os::user_file::{self, Contents};
 use crate::output::{self, Level};
-use crate::sys;
-use crate::user_file::{self, Contents};
 
 const MAX_MIB: usize = 1;
 

@@ -11,11 +11,11 @@ use nix::unistd::{ForkResult, Pid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::clock::BootInstant;
 use crate::command::catch_bugs;
 use crate::exit::ExitStatus;
 use crate::os::channel;
-use crate::{signal, sys};
+use crate::os::clock::BootInstant;
+use crate::os::{signal, sys};
 
 /// The signals that the loop handles.
 pub(super) const SIGNALS: [Signal; 7] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD];

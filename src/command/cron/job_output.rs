@@ -15,12 +15,12 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{dup2_stderr, dup2_stdout};
 
 use super::alarm_text::MAX_OUTPUT;
-use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::exit::ExitError;
+use crate::os::clock::BootInstant;
 use crate::os::mutex::lock;
+use crate::os::signal;
 use crate::output::{self, Level};
-use crate::signal;
 
 /// The longest piece of a line. With a name it fits into one write, which a pipe never mixes with those of other jobs.
 const MAX_PIECE: usize = PIPE_BUF - 256;

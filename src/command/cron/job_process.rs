@@ -22,7 +22,6 @@ use super::outage::Trouble;
 use super::records::check_store;
 use super::tell::tell;
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::command::run::{self, Plan, Run, RunReport, Stop, Supervision};
 use crate::command::view::messages;
@@ -32,6 +31,7 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::Finding;
 use crate::model::Fence;
+use crate::os::clock::BootInstant;
 use crate::os::{channel, forced_exit};
 use crate::output;
 

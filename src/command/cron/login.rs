@@ -7,7 +7,7 @@ use super::jobs::Jobs;
 use super::outage::Backoff;
 use crate::config::settings::Settings;
 use crate::model::HostTime;
-use crate::user_file;
+use crate::os::user_file;
 
 /// The first delay, and the longest one.
 const DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_mins(32)];

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::command::view::messages;
 use crate::exit::{Code, ExitError};
 use crate::model::{HostTime, Key};
+use crate::os::clock::BootInstant;
 use crate::output::{self, Level};
 use crate::store::{ErrorKind, StoreError};
 

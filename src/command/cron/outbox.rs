@@ -8,11 +8,11 @@ use super::fork;
 use super::jobs::Jobs;
 use super::notification::{Notification, Subject};
 use super::outage::Backoff;
-use crate::clock::BootInstant;
 use crate::codes::log_error;
 use crate::command::view::messages;
 use crate::holder::host_time;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 
 /// The first delay after a command has failed, and the longest one. The first retry comes before the other hosts try.
 const DELAYS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(3600)];

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::clock::{BootInstant, jitter};
 use crate::model::Key;
+use crate::os::clock::{BootInstant, jitter};
 
 /// The longest random delay of a start. It spreads the jobs over the hosts, and gives each host another order.
 const MAX_DELAY: Duration = Duration::from_millis(900);
@@ -101,8 +101,8 @@ mod tests {
     use std::time::Duration;
 
     use super::{PLACES, Pace};
-    use crate::clock::BootInstant;
     use crate::model::Key;
+    use crate::os::clock::BootInstant;
 
     fn at(seconds: u64) -> BootInstant {
         BootInstant::since_boot(Duration::from_secs(seconds))

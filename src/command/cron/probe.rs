@@ -14,12 +14,12 @@ use super::jobs::{Job, Jobs};
 use super::outage::{Trouble, about_record};
 use super::records::{KEYS_AT_ONCE, open_again, read};
 use super::{competitors, fork, look_log};
-use crate::clock::jitter;
 use crate::command::retry;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{Agenda, Clocks, Finding, JobState, Look, Poll, Polled, Poller, Repairs};
 use crate::model::{HostTime, JobNote, Key, MarkName, Record, Schedule};
+use crate::os::clock::jitter;
 use crate::store::{ErrorKind, Store, StoreError};
 
 /// A job for a probe.

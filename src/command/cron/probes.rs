@@ -13,10 +13,10 @@ use super::fork;
 use super::jobs::Jobs;
 use super::outage::Trouble;
 use super::probe::{self, Answer, Found, Health, Question, Request};
-use crate::clock::BootInstant;
 use crate::config::settings::Settings;
 use crate::exit::Code;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 
 /// For how much longer than `--store-timeout` a probe may be silent. Only a file system that hangs has no limit of its own.
 const MAX_SILENCE: Duration = Duration::from_secs(60);

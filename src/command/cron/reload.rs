@@ -8,8 +8,8 @@ use super::jobs::Jobs;
 use super::reader;
 use super::release_link::ReleaseLink;
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::crontab::{Crontab, Remark, former};
+use crate::os::clock::BootInstant;
 use crate::output::Level;
 
 /// How often the loop reads the file.

@@ -11,12 +11,12 @@ use super::jobs::Jobs;
 use super::notification::{HostsNotice, Notification, Subject};
 use super::outage::Trouble;
 use super::report_process::{self, Answer, Census, Task};
-use crate::clock::{BootInstant, jitter};
 use crate::codes::{MessageCode, log_warn};
 use crate::exit::{Code, ExitError};
 use crate::holder::host_time;
 use crate::job::{HostsMessageKind, Shortage};
 use crate::model::{HostReport, HostTime, Key, Timestamp};
+use crate::os::clock::{BootInstant, jitter};
 use crate::output::{self, Level};
 
 /// The time after a report for which the store was unreachable.

@@ -16,7 +16,7 @@ use crate::cli::args;
 use crate::job::Finding;
 use crate::model::Key;
 use crate::os::channel;
-use crate::sys;
+use crate::os::sys;
 
 /// The processes whose jobs have not ended.
 #[derive(Default)]

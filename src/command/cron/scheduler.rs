@@ -28,18 +28,18 @@ use super::runs::{Runs, Stage};
 use super::state::{self, Awaited, State, States};
 use super::tell::tell;
 use crate::cli::args;
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_error};
 use crate::command::view::messages;
 use crate::config;
-use crate::event::Status;
-use crate::event_loop::EventLoop;
+use crate::events::event::Status;
+use crate::events::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{Agenda, Finding};
 use crate::model::Key;
-use crate::signal::{self, SignalReader};
-use crate::sys::{self, WaitStatus};
+use crate::os::clock::BootInstant;
+use crate::os::signal::{self, SignalReader};
+use crate::os::sys::{self, WaitStatus};
 
 /// The longest sleep. The wall clock may be set, and the machine may be suspended.
 const MAX_SLEEP: Duration = Duration::from_secs(1);

@@ -6,10 +6,10 @@ use std::mem;
 use super::jobs::{Job, Jobs};
 use super::outage::Kind;
 use super::probe::Question;
-use crate::clock::BootInstant;
 use crate::codes::log_warn;
 use crate::job::{Agenda, Finding, Poller, Timetable};
 use crate::model::{HostTime, Key};
+use crate::os::clock::BootInstant;
 
 pub(super) type States = BTreeMap<Key, State>;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::command::view::messages;
 use crate::model::Timestamp;
-use crate::sys;
+use crate::os::sys;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 3600;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use nix::sys::signal::Signal;
 
 use crate::config::EnclosingLeases;
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::Code;
 use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::model::{CommandExit, Event, EventKind, Key, LeaseId, Record};

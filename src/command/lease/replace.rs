@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 
 use super::{acquire, enclosing_run};
 use crate::config::RequestOptions;
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::pauses;
 use crate::holder::wait::{self, Answer, WaitLimit};

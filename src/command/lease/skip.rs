@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::clock::BootInstant;
 use crate::codes::{MessageCode, log_info};
 use crate::config::RequestOptions;
 use crate::exit::ExitStatus;
 use crate::model::{Holder, Key, OwnerInfo, RefusedRun, SkipReason};
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 use crate::store::Store;
 

@@ -11,7 +11,7 @@ use crate::holder::WaitProgress;
 use crate::holder::wait::TakenKey;
 use crate::model::{AcquireRequest, Holder, Key, LeaseId, Mode, Request};
 use crate::os::enclosing_runs::enclosing_runs;
-use crate::signal;
+use crate::os::signal;
 use crate::store::Store;
 
 /// How long a run waits for its turn before it says so. Most turns are shorter.

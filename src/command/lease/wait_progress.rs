@@ -10,7 +10,6 @@ use std::time::Duration;
 use log::LevelFilter;
 use nix::sys::signal::Signal;
 
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::command::open_store;
 use crate::command::view::follow::{Update, follow};
@@ -20,9 +19,10 @@ use crate::config::settings::Settings;
 use crate::holder::WaitProgress;
 use crate::holder::wait::TakenKey;
 use crate::model::{Key, LeaseId, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::os::mutex::lock;
+use crate::os::signal;
 use crate::output::{Line, Stream, Terminal, live};
-use crate::signal;
 use crate::store::OpenMode;
 
 /// How long to wait before showing anything. A shorter wait is not worth a message.

@@ -16,13 +16,13 @@ use super::view::many_keys::change_each;
 use super::view::scan::Reader;
 use super::view::{messages, paused_keys};
 use crate::cli::args;
-use crate::clock;
 use crate::codes::{MessageCode, warn_even_if_quiet};
 use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{gave_up_on, pauses};
 use crate::model::{Fence, Key, Record, Timestamp, matches};
+use crate::os::clock;
 use crate::output::{self, Level};
 use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
 

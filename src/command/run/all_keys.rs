@@ -17,7 +17,7 @@ use crate::command::lease::{acquire, enclosing_run, obstacle};
 use crate::command::retry;
 use crate::config::settings::Settings;
 use crate::config::{EnclosingLeases, RequestOptions, RunOptions};
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};

@@ -11,12 +11,12 @@ use crate::codes::{MessageCode, log_error, log_warn};
 use crate::command::lease::acquire;
 use crate::command::view::messages;
 use crate::config::RunOptions;
-use crate::event::Status;
+use crate::events::event::Status;
 use crate::exit::{Code, ExitStatus};
 use crate::holder::LeaseSet;
 use crate::model::{CommandExit, ExitDetails, Key};
 use crate::os::forced_exit;
-use crate::sys;
+use crate::os::sys;
 
 impl Run<'_> {
     /// Waits for the end of the command, and releases the keys.

@@ -8,18 +8,18 @@ use nix::sys::signal::Signal;
 use super::pool::KeyPool;
 use super::{Plan, Run, RunReport, Stop};
 use crate::child::Guardian;
-use crate::clock::BootInstant;
 use crate::codes::log_error;
 use crate::command::lease::outlived_run::Fate;
 use crate::command::store_id;
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::LeaseSet;
 use crate::holder::wait::WaitLimit;
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
-use crate::signal::{self, PendingSignal};
+use crate::os::signal::{self, PendingSignal};
+use crate::os::sys::{self, SignalState};
 use crate::store::{OpenMode, Store};
-use crate::sys::{self, SignalState};
 
 /// A guardian that waits for its command, the loop for signals and other events, and the time for the wait.
 pub(in crate::command) struct Supervision {

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use super::RunReport;
 use crate::child::Supervisor;
-use crate::clock::BootInstant;
 use crate::codes::{log_error, log_warn};
-use crate::event::Event;
-use crate::event_loop::EventSender;
+use crate::events::event::Event;
+use crate::events::event_loop::EventSender;
 use crate::holder::{LeaseSet, host_time};
 use crate::model::{CommandExit, HostTime, Key, Occurrence, Released};
-use crate::{signal, sys};
+use crate::os::clock::BootInstant;
+use crate::os::{signal, sys};
 
 /// The longest sleep. The wall clock may be set.
 const MAX_SLEEP: Duration = Duration::from_secs(1);

@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 
 use super::Stop;
 use super::report_file::Destination;
-use crate::clock::BootInstant;
 use crate::codes::log_error;
 use crate::command::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 use crate::config::{self, RunOptions};
-use crate::event::Status;
+use crate::events::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
 use crate::job::Finding;
 use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, SkipReason, Timestamp};
+use crate::os::clock::BootInstant;
+use crate::os::sys;
 use crate::output;
-use crate::sys;
 
 /// The outcome of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

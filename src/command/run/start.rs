@@ -6,15 +6,15 @@ use std::time::Duration;
 use super::job::Job;
 use super::{Plan, Run, RunReport, Stop, Supervision};
 use crate::child::Environment;
-use crate::clock::BootInstant;
 use crate::codes::MessageCode;
 use crate::command::lease::skip::Skip;
 use crate::command::view::messages;
 use crate::config::RequestOptions;
-use crate::event::Event;
+use crate::events::event::Event;
 use crate::exit::ExitError;
 use crate::job::Finding;
 use crate::model::{Fence, Mode, SkipReason};
+use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
 
 /// How long a run may wait for the answer whether its database is nearly full. It handles no signal meanwhile.

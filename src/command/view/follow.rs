@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use super::key_filter::KeyFilter;
 use super::scan::Reader;
-use crate::clock::BootInstant;
 use crate::command::open_store;
 use crate::config::settings::Settings;
 use crate::holder;
 use crate::model::{Key, Record, Timestamp};
-use crate::signal;
+use crate::os::clock::BootInstant;
+use crate::os::signal;
 use crate::store::retry::backoff_time;
 use crate::store::{Changed, ErrorKind, OpenMode, Store, StoreError};
 

@@ -8,9 +8,9 @@ use crate::config::settings::Settings;
 use crate::holder::wait::TakenKey;
 use crate::job::JobState;
 use crate::model::{Holder, Key, OwnerInfo, Record, RefusedRun, SkipReason, Terms, Timestamp};
+use crate::os::sys;
 use crate::output::{Stream, Terminal, truncate, width};
 use crate::store::Store;
-use crate::sys;
 
 /// How many keys of a pool a message describes.
 const SHOWN: usize = 5;

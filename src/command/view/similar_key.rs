@@ -3,10 +3,10 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use crate::clock::BootInstant;
 use crate::codes::{log_info, log_warn};
 use crate::config;
 use crate::model::{Key, Record};
+use crate::os::clock::BootInstant;
 use crate::store::{Reach, Store, StoreError};
 
 /// How long the search goes on to list keys.

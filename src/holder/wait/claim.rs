@@ -8,12 +8,12 @@ use std::time::Duration;
 use super::pool_watch::MAX_PAUSE;
 use super::requester::Requester;
 use super::{Answer, Goal, TakenKey, TryResult};
-use crate::clock::{self, BootInstant};
 use crate::codes::{log_info, log_warn};
 use crate::holder::{Lease, new_lease_id};
 use crate::model::{
     AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Mode, Obstacle, Record, Refusal, Request, Terms,
 };
+use crate::os::clock::{self, BootInstant};
 use crate::store::retry::backoff_time;
 use crate::store::{ErrorKind, Store, StoreError, WaitFor};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::limit::LEAVE_TIME;
 use super::{Answer, End, TakenKey, Wait, WaitLimit};
-use crate::clock::BootInstant;
 use crate::codes::{log_info, log_warn};
 use crate::holder::request::Request;
 use crate::holder::{RELEASE_TIMEOUT, RequestLimits, release_until, timed_out};
 use crate::model::{Key, LevelId, Released, WAITER_TTL};
+use crate::os::clock::BootInstant;
 use crate::os::mutex::lock;
 use crate::os::time_limit;
 use crate::store::{ErrorKind, Store, StoreError};

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::{TakenKey, Wait};
-use crate::clock::{self, BootInstant};
 use crate::codes::log_info;
+use crate::os::clock::{self, BootInstant};
 use crate::os::mutex::lock;
-use crate::signal;
+use crate::os::signal;
 
 /// The read begins at most this long before the end of `-w`.
 const MAX_LEAD: Duration = Duration::from_secs(4);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::clock::BootInstant;
 use crate::holder::{RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts};
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 
 /// The timeout of the first try, during which dlock does not react to signals.

@@ -30,16 +30,16 @@ pub(crate) use self::state::State;
 use self::step::News;
 pub(crate) use self::step::{End, Step};
 use super::{Lease, LeaseSet, WaitProgress};
-use crate::clock::{self, BootInstant};
 use crate::codes::log_info;
-use crate::event::Event;
-use crate::event_loop::{EventLoop, Woken};
+use crate::events::event::Event;
+use crate::events::event_loop::{EventLoop, Woken};
 use crate::model::{Holder, Key, LevelId, Obstacle, Record, Refusal, Timestamp};
+use crate::os::clock::{self, BootInstant};
 use crate::os::mutex::lock;
+use crate::os::stdio::StdioWatch;
 use crate::os::time_limit;
-use crate::stdio::StdioWatch;
+use crate::os::{signal, sys};
 use crate::store::{ErrorKind, Store, StoreError};
-use crate::{signal, sys};
 
 /// How often `-v` repeats an error that goes on.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

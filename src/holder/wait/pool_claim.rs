@@ -11,8 +11,8 @@ use std::time::Duration;
 use super::claim::{Claim, Joining, new_id};
 use super::pool_watch::{MAX_PAUSE, PoolWatch, Reopen};
 use super::{Answer, Goal, TakenKey, TryResult, WaitLimit};
-use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Request, Terms, WaitMode};
+use crate::os::clock::BootInstant;
 use crate::store::{Store, StoreError};
 
 /// A client that wants any one of several keys.

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{self, BootInstant, jitter};
 use crate::codes::log_info;
 use crate::holder::backoff;
 use crate::model::{Key, Record};
+use crate::os::clock::{self, BootInstant, jitter};
 use crate::store::{Changed, Observer, Store, StoreError};
 
 /// The longest time between two reads of a key with an observer, which may miss a change.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Answer, Goal, TryResult, WaitLimit, wait};
-use crate::event_loop::EventLoop;
+use crate::events::event_loop::EventLoop;
 use crate::holder::LeaseSet;
 use crate::model::{Key, LevelId};
 use crate::store::{Store, StoreError};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{BootInstant, Deadline};
 use crate::codes::log_info;
+use crate::events::joint_deadline::LeaseNumber;
 use crate::holder::{Lease, pauses};
-use crate::joint_deadline::LeaseNumber;
 use crate::model::{AcquireRequest, Decision, Grant, Key, Refusal, Renewed};
+use crate::os::clock::{BootInstant, Deadline};
 use crate::store::{Store, StoreError};
 
 /// Sends acquire requests for one level of a lease.

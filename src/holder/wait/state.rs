@@ -9,8 +9,8 @@ use nix::sys::signal::Signal;
 
 use super::limit::{FIRST_TIMEOUT, GRACE, WaitLimit};
 use super::step::{End, News, Step};
-use crate::clock::BootInstant;
 use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
+use crate::os::clock::BootInstant;
 use crate::store::retry::{LONGEST_TRY, backoff_time};
 use crate::store::{ErrorKind, StoreError};
 

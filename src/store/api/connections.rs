@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::error::StoreError;
 use super::parallel;
-use crate::clock::BootInstant;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 
 /// The connections of a store to its servers. No method needs a retry, so a wrapper of a store passes them on as a whole.
 pub trait Connections {

@@ -7,8 +7,8 @@ use std::thread;
 
 use crate::os::mutex::lock;
 use crate::os::progress::Progress;
+use crate::os::signal;
 use crate::os::time_limit;
-use crate::signal;
 
 /// How many requests a store gets at the same time, unless it names a number.
 pub(crate) const USUAL: usize = 8;
@@ -70,7 +70,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{OPENING, map, time_limit};
-    use crate::clock::BootInstant;
+    use crate::os::clock::BootInstant;
 
     #[test]
     fn each_thread_has_the_time_limit_of_the_caller_and_the_results_keep_their_order() {

@@ -122,7 +122,7 @@ pub trait RecordBackend: Send + Sync {
 
     /// See [`Store::now`].
     fn now(&self) -> Timestamp {
-        Timestamp::default().after(crate::clock::wall_clock())
+        Timestamp::default().after(crate::os::clock::wall_clock())
     }
 
     /// Returns for how long after a refused run no further one is noted.

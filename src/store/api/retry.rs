@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::clock::{self, BootInstant, jitter};
 use crate::codes::log_info;
+use crate::os::clock::{self, BootInstant, jitter};
 use crate::store::{ErrorKind, StoreError};
 
 /// The timeout of a single request.

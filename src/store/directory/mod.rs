@@ -15,10 +15,10 @@ pub(super) use self::file_system::FileSystem;
 #[cfg(feature = "nfs")]
 pub(super) use self::rights::MAPPED_USERS;
 pub(super) use self::rights::Rights;
-use crate::process::missing_proc;
+use crate::os::process::missing_proc;
+use crate::os::sys;
 use crate::store::api::error::PRUNE_ADVICE;
 use crate::store::{ErrorKind, StoreError};
-use crate::sys;
 
 /// Creates a directory and its parents, for this user alone.
 pub(super) fn create_directory(path: &Path) -> io::Result<()> {

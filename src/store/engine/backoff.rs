@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::{self, BootInstant, jitter};
+use crate::os::clock::{self, BootInstant, jitter};
 
 /// A random pause whose limit doubles with each lost race, so that hundreds of clients leave each other time.
 #[derive(Clone, Copy, Debug)]

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::client::ServerClock;
 use super::snapshot::{Liveness, Snapshot};
-use crate::clock::{BootInstant, wall_clock};
 use crate::model::{Fence, Key, Record, Timestamp};
+use crate::os::clock::{BootInstant, wall_clock};
 
 /// The time in a reply that has just arrived.
 #[derive(Clone, Copy, Debug)]

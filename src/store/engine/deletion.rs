@@ -8,8 +8,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::snapshot::Snapshot;
-use crate::clock::{self, BootInstant, jitter};
 use crate::model::{LevelId, Record, Timestamp};
+use crate::os::clock::{self, BootInstant, jitter};
 use crate::store::lock;
 use crate::store::retry::LONGEST_TRY;
 

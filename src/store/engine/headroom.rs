@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Waits;
 use super::remote::Failure;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::lock;
 
 /// For how long after the start of its command a holder expects further commands to start. Its first watch falls into that time.

@@ -20,8 +20,8 @@ use super::server::Server;
 use super::snapshot::Snapshot;
 use super::transact::Call;
 use super::wait::{POLL, Wait, Woken};
-use crate::clock::{self, BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
+use crate::os::clock::{self, BootInstant, jitter};
 use crate::store::{WaitFor, lock};
 
 /// How often a waiter renews its entry. Up to half as much is added at random.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{POLL_AT_HEAD, Sleep, Snapshot, Woken};
-use crate::clock::{self, BootInstant};
 use crate::model::LevelState;
+use crate::os::clock::{self, BootInstant};
 use crate::store::WaitFor;
 
 /// What a client remembers during one wait.

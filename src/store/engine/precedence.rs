@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::clock::jitter;
 use crate::model::{LevelId, LevelState, Record};
+use crate::os::clock::jitter;
 
 /// How long a waiter that was offered the key leaves time to those ahead of it. They may be dead.
 ///

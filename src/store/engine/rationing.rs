@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::plan::Write;
-use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelState, Record};
+use crate::os::clock::{BootInstant, jitter};
 use crate::store::lock;
 
 /// How long after a change a server with a limit surely refuses the next write.

@@ -13,8 +13,8 @@ use super::server::{Read, Server};
 use super::snapshot::Snapshot;
 use super::transact::Transactions;
 use super::wait_plan::{WaitPlan, plan};
-use crate::clock::{self, BootInstant};
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL};
+use crate::os::clock::{self, BootInstant};
 use crate::store::WaitFor;
 use crate::store::net::error::RequestError;
 

@@ -11,8 +11,8 @@ use super::error::RequestError;
 use super::wire::api;
 use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
-use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::os::clock::BootInstant;
 
 /// The resolution of the date in microseconds.
 const SECOND: i64 = 1_000_000;
@@ -112,7 +112,7 @@ fn clock_start() -> i64 {
 }
 
 fn own_clock() -> Timestamp {
-    Timestamp::default().after(crate::clock::wall_clock())
+    Timestamp::default().after(crate::os::clock::wall_clock())
 }
 
 /// Returns how far the members are ahead of this host. `ahead` is the value so far, which stays if it can be right.

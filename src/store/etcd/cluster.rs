@@ -3,7 +3,7 @@
 use super::error::RequestError;
 use super::wire::api;
 use super::{EtcdBackend, lock};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::net::socket::Endpoint;
 
 /// The id of the cluster, and the host that has told it.

@@ -9,8 +9,8 @@ use super::error::RequestError;
 use super::wire::answer::{Alarm, Header, Member, Refusal, Status};
 use super::wire::api;
 use super::wire::connection::Connection;
-use crate::clock::BootInstant;
 use crate::codes::FindingId;
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::Remote as _;
 

@@ -11,9 +11,9 @@ use super::snapshot::Snapshot;
 use super::wire::answer::Kv;
 use super::wire::api::{self, Operation};
 use super::wire::connection::Connection;
-use crate::clock::BootInstant;
 use crate::codes::log_warn_if_new;
 use crate::model::{Event, EventBatch, EventKind, Holder, MAX_EVENTS, Record};
+use crate::os::clock::BootInstant;
 
 /// After this many new events, those before them are deleted.
 const BATCH_SIZE: usize = MAX_EVENTS * 3 / 2;

@@ -16,9 +16,9 @@ use super::wire::answer::{Done, Refusal};
 use super::wire::api::{self, Request};
 use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{LevelId, LevelState, Record};
+use crate::os::clock::BootInstant;
 use crate::store::engine::Remote as _;
 
 /// The shortest lease that etcd grants.

@@ -44,9 +44,9 @@ use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
 use super::{Inspected, Observer, Page, Reach, StoreError, StoreUrl, lock};
-use crate::clock::BootInstant;
 use crate::codes::log_warn_if_new;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 
 /// How many names one request lists. The server counts all later names for each request, so small pages cost it much.

@@ -7,9 +7,9 @@ use super::offer;
 use super::snapshot::{Snapshot, liveness_names};
 use super::wire::api::{self, Compare, Operation};
 use super::wire::connection::Connection;
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{Key, LevelId, LevelState, Record};
+use crate::os::clock::BootInstant;
 use crate::store::engine::Remote as _;
 use crate::store::engine::notify::{self, ACT};
 

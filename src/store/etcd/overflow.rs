@@ -25,8 +25,8 @@ use super::wire::answer::{Kv, Range, Refusal};
 use super::wire::api::{self, Operation};
 use super::wire::connection::{Connection, WatchConnection};
 use super::{EtcdBackend, lock};
-use crate::clock::{BootInstant, jitter};
 use crate::model::{Key, LevelId, LevelState, Mode, Record, WAITER_TTL, Waiter};
+use crate::os::clock::{BootInstant, jitter};
 use crate::store::engine::notify::{LOOK, WATCHERS};
 
 /// The length of a record's queue from which on new waiters go to the overflow queue.

@@ -29,8 +29,8 @@ use super::wire::answer::{Kv, Range};
 use super::wire::api;
 use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
-use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
+use crate::os::clock::BootInstant;
 use crate::store::api::error::no_record;
 use crate::store::engine::notify::WATCHERS;
 

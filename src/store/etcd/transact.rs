@@ -15,9 +15,9 @@ use super::wire::api::{self, Compare, Operation, Request};
 use super::wire::connection::{Committed, Connection};
 use super::{EtcdBackend, lock};
 use super::{events, offer, overflow};
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Backoff, Call, Delay, Remote as _, Transacted, precedence, repeat};
 
 /// The number of operations in a transaction. etcd's own limit is 128.

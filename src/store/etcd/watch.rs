@@ -9,8 +9,8 @@ use super::error::{RequestError, watch_canceled};
 use super::wire::answer::Range;
 use super::wire::api::{self, Request};
 use super::wire::connection::{Connection, WatchConnection};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record};
+use crate::os::clock::BootInstant;
 use crate::store::engine::Remote as _;
 use crate::store::{Changed, Observer, StoreError};
 

@@ -12,8 +12,8 @@ use super::directory::{Directory, Kind};
 use super::format::{self, Content, Page};
 use super::snapshot::Extent;
 use super::{FileBackend, lock, micros, wall_clock};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record, matches};
+use crate::os::clock::BootInstant;
 use crate::store::{RecordBackend as _, StoreError};
 
 /// How long the file of a free key without a schedule is kept. A job that runs once a year keeps its history.

@@ -11,12 +11,12 @@ use nix::unistd::{AccessFlags, eaccess, faccessat};
 
 use super::directory::Directory;
 use crate::codes::FindingId;
-use crate::process::read_proc;
+use crate::os::process::read_proc;
+use crate::os::sys;
 use crate::store::StoreError;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::directory::doctor::{KeyEntry, Space, check_file_system, check_rights, check_space, mount_of};
 use crate::store::directory::{FileSystem, io_error};
-use crate::sys;
 
 /// Checks the directory and the files in it, without changing or reading any file.
 pub(super) fn examine(directory: &Directory) -> Result<Diagnosis, StoreError> {

@@ -15,8 +15,8 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 
-use crate::clock::BootInstant;
 use crate::model::{Mode, Role, Ticket};
+use crate::os::clock::BootInstant;
 
 /// The byte that is locked during a change of the record.
 pub(super) const MUTEX: Range<u64> = 0..1;

@@ -42,9 +42,9 @@ use super::{
     Capabilities, ErrorKind, Observer, Reach, RecordBackend, Scope, StoreError, WaitFor, examination,
     lock as lock_mutex,
 };
-use crate::clock::BootInstant;
 use crate::codes::log_warn_if_new;
 use crate::model::{Clock, Event, EventLog, Holder, Key, LevelId, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::directory::io_error;
 

@@ -8,10 +8,10 @@ use std::time::UNIX_EPOCH;
 use super::directory::Kind;
 use super::format::{self, Content, IN_NAMESPACE, Page};
 use super::{FileBackend, lock, lock_mutex, micros, wall_clock};
-use crate::clock::{self, BootInstant};
 use crate::codes::log_warn;
 use crate::model::{Clock, Key, LevelId, Mode, Record, RecordError, Rest, Role, Ticket, Timestamp, Waiter};
-use crate::process;
+use crate::os::clock::{self, BootInstant};
+use crate::os::process;
 use crate::store::{ErrorKind, StoreError};
 
 /// How often a record is read again if others keep changing it. A change takes longer than a read, so this is enough.

@@ -20,7 +20,7 @@ use super::directory::Directory;
 use super::lock;
 use super::wait::{POLL_INTERVAL, poll_timeout};
 use crate::model::{Key, Record, Role};
-use crate::signal;
+use crate::os::signal;
 use crate::store::directory::io_error;
 use crate::store::{Changed, Observer, StoreError, lock as lock_mutex};
 

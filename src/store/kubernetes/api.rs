@@ -10,7 +10,7 @@ use super::auth::{Credentials, Login};
 use super::error::{RequestError, ServerError};
 use super::lease::PREFIX_LABEL;
 use super::url::Address;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::api::error::shown;
 use crate::store::engine::CoarseTime;
 use crate::store::net::cancel::CancelToken;

@@ -3,7 +3,7 @@
 use super::KubernetesBackend;
 use super::api::Connection;
 use super::error::RequestError;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::Remote as _;
 

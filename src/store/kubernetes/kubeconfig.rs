@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::document::{Document, YamlError};
 use super::plugin::Plugin;
 use super::source::Namespace;
+use crate::os::{sys, user_file};
 use crate::secret::Secret;
 use crate::store::net::location;
 use crate::store::net::socket::Endpoint;
-use crate::{sys, user_file};
 
 /// The settings of a user that dlock does not support. To ignore them would log in as another user.
 const UNSUPPORTED: [&str; 6] = ["auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra"];

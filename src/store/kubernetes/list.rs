@@ -7,9 +7,9 @@ use super::api::{Connection, encoded};
 use super::error::RequestError;
 use super::lease::Lease;
 use super::transact::participants;
-use crate::clock::BootInstant;
 use crate::codes::log_warn_if_new;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 use crate::store::Page;
 use crate::store::engine::{CoarseTime, Read, Remote as _, Snapshot};
 

@@ -33,8 +33,8 @@ use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote,
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
 use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
-use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 
 /// A store in the Leases of a Kubernetes namespace.

@@ -12,10 +12,10 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use serde_json::{Value, json};
 
 use super::kubeconfig::Data;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
+use crate::os::sys;
 use crate::secret::Secret;
 use crate::store::net::credentials;
-use crate::sys;
 
 /// How long a plug-in may run before it is killed.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -111,7 +111,7 @@ impl Plugin {
         // Standard input belongs to the command under the lock.
         command.env("KUBERNETES_EXEC_INFO", self.info.expose()).stdin(Stdio::null()).stdout(Stdio::piped());
         let run = Running {
-            child: crate::process::spawn_helper(&mut command)?,
+            child: crate::os::process::spawn_helper(&mut command)?,
             printed: Vec::new(),
             until: BootInstant::now().after(TIMEOUT),
         };
@@ -137,7 +137,7 @@ impl Output {
 impl Drop for Running {
     fn drop(&mut self) {
         // A plug-in that has become another user cannot be killed, and a wait for it could last forever.
-        if crate::process::kill_helper(&mut self.child).is_ok() {
+        if crate::os::process::kill_helper(&mut self.child).is_ok() {
             let _ = self.child.wait();
         }
     }

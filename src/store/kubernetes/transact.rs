@@ -9,8 +9,8 @@ use super::api::{Connection, encoded};
 use super::date::Trust;
 use super::error::{RequestError, ServerError};
 use super::lease::Lease;
-use crate::clock::BootInstant;
 use crate::model::{LevelState, Record};
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Backoff, Swapped, Transactions, Write};
 use crate::store::lock;
 

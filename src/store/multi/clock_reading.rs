@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::os::clock::BootInstant;
 
 /// Only a larger difference between two clocks is reported.
 const MAX_DIFFERENCE: Duration = Duration::from_secs(1);

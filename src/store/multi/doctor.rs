@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::clock_reading::ClockReading;
 use super::fan_out::fan_out;
-use crate::clock::BootInstant;
 use crate::codes::FindingId;
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::{ErrorKind, Store, StoreError};
 

@@ -4,7 +4,7 @@ use std::io;
 use std::panic::resume_unwind;
 use std::thread;
 
-use crate::signal;
+use crate::os::signal;
 
 /// The largest number of parallel requests.
 const MAX_THREADS: usize = 64;

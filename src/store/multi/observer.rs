@@ -6,9 +6,9 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::clock::BootInstant;
 use crate::model::Record;
-use crate::signal;
+use crate::os::clock::BootInstant;
+use crate::os::signal;
 use crate::store::{Changed, ErrorKind, Observer, StoreError};
 
 /// How often a thread checks whether its changes are still wanted.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::MysqlBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::Connection;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Begun, Call, Headroom, Server as _};
 use crate::store::sql::rows::cell;
 

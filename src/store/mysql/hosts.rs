@@ -11,7 +11,7 @@ use super::error::{RequestError, ServerError};
 use super::replication::{Replicas, Replication, if_allowed};
 use super::wire::auth;
 use super::wire::connection::Connection;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::os::tasks;
 use crate::store::lock;
 use crate::store::net::credentials::Credentials;

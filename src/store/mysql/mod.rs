@@ -38,8 +38,8 @@ use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
 use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
-use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 
 /// The number in the row of a key, which each write raises.

@@ -12,11 +12,11 @@ use std::sync::Mutex;
 use std::{fs, io};
 
 use crate::codes::log_warn;
+use crate::os::sys;
+use crate::os::user_file;
 use crate::store::lock;
 use crate::store::net::budget::Budget;
 use crate::store::net::drivers::switch;
-use crate::sys;
-use crate::user_file;
 
 /// The files for all users, in the order in which they are read. Later ones take precedence.
 const GLOBAL: [&str; 2] = ["/etc/my.cnf", "/etc/mysql/my.cnf"];

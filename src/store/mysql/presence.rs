@@ -15,9 +15,9 @@ use sha2::{Digest as _, Sha256};
 use super::MysqlBackend;
 use super::error::RequestError;
 use super::wire::connection::{Connection, QueryResult};
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};
+use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
 use crate::store::engine::{Remote as _, Wait};
 

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult};
 use super::{MysqlBackend, Version};
-use crate::clock::BootInstant;
 use crate::model::{Key, LevelId, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Read, Snapshot};
 use crate::store::sql::rows::{self, Row, cell};
 

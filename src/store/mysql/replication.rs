@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::error::RequestError;
 use super::wire::connection::{Connection, QueryResult};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The counters that matter. Each server knows some of them.
 const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Slaves_connected', 'Slave_running', \

@@ -5,7 +5,7 @@ use super::error::{RequestError, ServerError};
 use super::schema::{self, READ_ONLY};
 use super::wire::connection::Connection;
 use super::wire::session;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::api::error::shown;
 use crate::store::engine::Server as _;
 

@@ -19,8 +19,8 @@ use super::schema::{self, USUAL_TIMEOUT, leave_turnstile};
 use super::wire::connection::{Connection, PRESENCE};
 use super::wire::session;
 use super::{MysqlBackend, Version};
-use crate::clock::BootInstant;
 use crate::model::{Clock, LevelState, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::os::send_time;
 use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
 

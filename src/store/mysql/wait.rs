@@ -6,8 +6,8 @@ use super::error::RequestError;
 use super::presence::{MIN_WAIT, awaited};
 use super::wire::connection::{Connection, QueryResult};
 use super::{MysqlBackend, Version};
-use crate::clock::{self, BootInstant};
 use crate::model::{LevelId, LevelState, Record, Timestamp};
+use crate::os::clock::{self, BootInstant};
 use crate::store::engine::{Headroom, POLL, Read, Server as _, Sleep, Snapshot, Wait, Waits, Woken};
 
 /// The shortest time between two polls. It grows with the time since the last change.

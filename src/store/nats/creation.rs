@@ -9,7 +9,7 @@
 use super::error::RequestError;
 use super::wire::connection::{Connection, Request, ServerInfo};
 use super::{NatsBackend, schema};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 impl NatsBackend {
     /// Returns the request for the state of the bucket, or `None` if reads on this server need no check.

@@ -12,9 +12,9 @@ use super::error::RequestError;
 use super::swap::{parse_swap_reply, swap};
 use super::value::{Snapshot, Value, Version, swap_headers};
 use super::wire::connection::{Connection, Request, plain};
-use crate::clock::{BootInstant, jitter};
 use crate::codes::log_info;
 use crate::model::{Key, LevelId, Record};
+use crate::os::clock::{BootInstant, jitter};
 use crate::store::engine::{Backoff, Call, Remote as _, Write};
 
 /// The number of subjects for the entries of one key.

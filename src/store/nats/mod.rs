@@ -36,8 +36,8 @@ use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
 use super::retry::retry;
 use super::{ErrorKind, Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl, lock};
-use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 
 /// The maximum number of servers to try that the URL does not name. They share the time with the others, and clients may

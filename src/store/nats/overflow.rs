@@ -11,8 +11,8 @@ use super::error::RequestError;
 use super::transact::record_limit;
 use super::value::{Snapshot, Version};
 use super::wire::connection::{Connection, plain};
-use crate::clock::{BootInstant, jitter};
 use crate::model::{LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
+use crate::os::clock::{BootInstant, jitter};
 use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS};
 use crate::store::engine::{Call, Overflow, Place, QueueLimits, Refill, Remote as _, Server as _, Wait, Write};
 

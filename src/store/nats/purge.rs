@@ -11,7 +11,7 @@ use super::schema::StreamInfo;
 use super::value::Snapshot;
 use super::wire::connection::{Connection, plain};
 use super::{NatsBackend, schema};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The reply to a purge.
 #[derive(Default, Deserialize)]

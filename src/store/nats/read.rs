@@ -24,8 +24,8 @@ use super::schema::{self, StreamInfo};
 use super::swap::parse_write_reply;
 use super::value::{Snapshot, Value, Version, clock_offset, converted, read_liveness};
 use super::wire::connection::{Connection, Request, plain};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::api::error::no_record;
 use crate::store::engine::Read;
 

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::address::{Address, Bucket, Storage};
 use super::error::{ApiError, RequestError, ServerError};
 use super::wire::connection::{Connection, Request, plain};
-use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::os::clock::BootInstant;
 use crate::store::api::error::shown;
 
 /// How long a follower may be silent until dlock no longer counts it as connected to the leader.

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::error::{ApiError, RequestError, ServerError};
 use super::wire::connection::{Connection, Request};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The reply to a write.
 #[derive(Debug, Default, Deserialize)]

@@ -11,9 +11,9 @@ use super::schema;
 use super::swap::swap;
 use super::value::{Snapshot, Version, encode_liveness, read_liveness, swap_headers};
 use super::wire::connection::{Connection, Request, plain};
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{LevelId, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::engine::notify::LOOK;
 use crate::store::engine::{Backoff, Call, Liveness, Read, Remote as _, Server as _, Swapped, Transactions, Write};
 

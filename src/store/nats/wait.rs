@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::value::{Snapshot, Version};
 use super::{Connection, NatsBackend, RequestError};
-use crate::clock::BootInstant;
 use crate::model::{LevelId, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
 use crate::store::engine::notify::ACT;
 use crate::store::engine::{Sleep, Wait, Waits, Woken, Yields};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::address::{Address, decode};
 use super::{Connection, NatsBackend, RequestError};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record};
+use crate::os::clock::BootInstant;
 use crate::store::engine::Remote as _;
 use crate::store::{Changed, Observer, StoreError};
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use super::tls::TlsConfig;
+use crate::os::user_file::{self, Contents};
 use crate::store::lock;
-use crate::user_file::{self, Contents};
 
 /// The files with certificates, keys and tokens that this process has read, as they were then.
 static FILES: Mutex<BTreeMap<PathBuf, FileVersion>> = Mutex::new(BTreeMap::new());

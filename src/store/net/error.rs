@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::budget::TooLarge;
 use super::socket::Endpoint;
 use super::{stream, tls};
+use crate::os::sys;
 use crate::store::{ErrorKind, StoreError};
-use crate::sys;
 
 /// Why a request to a server failed. `S` is the type of the errors that the server itself reports.
 #[derive(Debug)]

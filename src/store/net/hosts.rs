@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The time that a login to a distant server needs: ten round trips of 0.15 s.
 const DISTANT_LOGIN: Duration = Duration::from_millis(1500);

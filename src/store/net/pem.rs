@@ -7,7 +7,7 @@ use std::path::Path;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::user_file::Contents;
+use crate::os::user_file::Contents;
 
 /// The size of the largest PEM file, in mebibytes. Some lists of revoked certificates are long.
 pub(super) const MAX_FILE_MIB: usize = 64;
@@ -54,7 +54,7 @@ pub(in crate::store) fn files_in(
     let missing = format!("there is no {wanted} in '{}'", folder.display());
     let entries = std::fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut files: Vec<std::path::PathBuf> =
-        entries.map_err(|error| format!("{missing}: {}", crate::sys::words(&error)))?;
+        entries.map_err(|error| format!("{missing}: {}", crate::os::sys::words(&error)))?;
     files.retain(|file| file.extension().is_some_and(|end| is_wanted(&end.to_string_lossy())));
     files.sort_unstable();
     if files.is_empty() { Err(missing) } else { Ok(files) }
@@ -74,8 +74,9 @@ pub(in crate::store) fn revocations_in<T: PemObject>(folder: &Path) -> Result<Ve
 
 /// Returns a file and its text. Bytes outside the PEM blocks do not matter.
 fn read(path: &Path, wanted: &str) -> Result<(Contents, String), String> {
-    let contents = super::credentials::read_file(path, MAX_FILE_MIB)
-        .map_err(|error| format!("cannot read {wanted} from '{}': {}", path.display(), crate::sys::words(&error)))?;
+    let contents = super::credentials::read_file(path, MAX_FILE_MIB).map_err(|error| {
+        format!("cannot read {wanted} from '{}': {}", path.display(), crate::os::sys::words(&error))
+    })?;
     // A file that was joined from others may have their last and first bytes before a block. MySQL ends files with a zero.
     let mut bytes = contents.unmarked();
     if memchr::memmem::find(&bytes, b"-----BEGIN ").is_none() {

@@ -10,7 +10,7 @@ use ureq::http::Uri;
 
 use super::socket::Endpoint;
 use super::stream::DeadlineSocket;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::secret::Secret;
 
 /// The longest answer of a proxy, in bytes.
@@ -70,7 +70,7 @@ impl Proxy {
     /// Opens a tunnel to `server`.
     pub(super) fn tunnel(&self, server: &Endpoint, until: BootInstant) -> io::Result<DeadlineSocket> {
         let failed = |why: String| io::Error::other(format!("the proxy at {}: {why}", self.endpoint));
-        let socket = self.endpoint.connect(until).map_err(|error| failed(crate::sys::words(&error)))?;
+        let socket = self.endpoint.connect(until).map_err(|error| failed(crate::os::sys::words(&error)))?;
         let mut wire = DeadlineSocket::over(socket, until);
         let login = self.login.as_ref().map(|login| format!("Proxy-Authorization: Basic {login}\r\n"));
         let request = format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{}\r\n", login.unwrap_or_default());

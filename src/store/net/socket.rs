@@ -13,8 +13,8 @@ use std::time::Duration;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use super::hosts::share_of_time;
-use crate::clock::BootInstant;
-use crate::signal;
+use crate::os::clock::BootInstant;
+use crate::os::signal;
 
 /// The TCP keepalive settings: the idle time before the first probe, the interval of the probes, and their number.
 ///

@@ -10,7 +10,7 @@ use rustls::{ClientConnection, StreamOwned};
 use socket2::Socket;
 
 use super::cancel::CancelToken;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// A plain or encrypted connection.
 pub(in crate::store) enum Stream {

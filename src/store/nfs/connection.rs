@@ -18,13 +18,13 @@ use serde::de::DeserializeOwned;
 use super::error::{Reported, RequestError};
 use super::helper::{LAST_SWEEP, NAME};
 use super::protocol::{HELPER_ARGUMENT, Request};
-use crate::clock::BootInstant;
 use crate::os::channel;
+use crate::os::clock::BootInstant;
+use crate::os::{process, signal, sys};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{self, DeadlineSocket};
 use crate::store::{ErrorKind, StoreError, lock};
-use crate::{process, signal, sys};
 
 /// How often dlock looks whether the helper has ended.
 const END_POLL: Duration = Duration::from_micros(500);

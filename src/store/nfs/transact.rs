@@ -10,8 +10,8 @@ use super::NfsBackend;
 use super::connection::Connection;
 use super::error::RequestError;
 use super::protocol::{Found, Head, Renamed, Request, Swap};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record, RecordError};
+use crate::os::clock::BootInstant;
 use crate::store::api::error::no_record;
 use crate::store::engine::{
     Backoff, Call, Overflow, Polling, Read, RecentWrites, Server, Sleep, Snapshot, Swapped, Transactions, Wait, Waits,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::PostgresBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult, plain};
-use crate::clock::{BootInstant, jitter};
+use crate::os::clock::{BootInstant, jitter};
 use crate::store::engine::{Admission, Begun, Call, Headroom, Server as _};
 use crate::store::lock;
 

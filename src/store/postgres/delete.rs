@@ -5,7 +5,7 @@ use super::schema::{BEGIN, CLOCK};
 use super::transact::{IDLE_TIMEOUT, is_committed, limits};
 use super::wire::connection::{Connection, plain, with};
 use super::{PostgresBackend, Version};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::engine::Snapshot;
 use crate::store::sql::rows::overflow_name;
 

@@ -46,8 +46,8 @@ use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
 use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
-use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 
 /// The transaction that has last written a row, if it was read. Writes do not need it: they compare the record.

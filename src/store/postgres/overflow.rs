@@ -9,8 +9,8 @@ use super::read::query;
 use super::schema::{BEGIN, MAX_ENTRY};
 use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, Version};
-use crate::clock::BootInstant;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Entry, Overflow, POLL, Place, QueueLimits, Wait, Write};
 use crate::store::sql::rows::{entries, overflow_name};
 

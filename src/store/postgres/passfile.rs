@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use crate::codes::log_warn;
-use crate::sys;
-use crate::user_file;
+use crate::os::sys;
+use crate::os::user_file;
 
 /// The text of a password file.
 pub(super) struct Passwords(Vec<u8>);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::error::RequestError;
 use super::wire::connection::{Connection, with};
 use super::{PostgresBackend, Version};
-use crate::clock::BootInstant;
 use crate::model::{LevelState, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
 use crate::store::engine::Sleep;
 

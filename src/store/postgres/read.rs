@@ -9,8 +9,8 @@ use super::tables::FOR_SELECT;
 use super::transact::millis;
 use super::wire::connection::{Connection, Statement, with};
 use super::{PostgresBackend, Version};
-use crate::clock::BootInstant;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Read, Snapshot, parse_liveness};
 use crate::store::sql::rows::{self, Row, cell};
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::wire::libpq::{Environment, home, names, path};
 use crate::codes::log_warn;
-use crate::sys;
-use crate::user_file;
+use crate::os::sys;
+use crate::os::user_file;
 
 /// The folder of the system-wide service file, as Debian builds libpq.
 const SYSTEM: &str = "/etc/postgresql-common";

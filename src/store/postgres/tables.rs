@@ -8,8 +8,8 @@ use super::address::Target;
 use super::error::{RequestError, ServerError};
 use super::schema::{self, BEGIN, CREATION_LOCK};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
-use crate::clock::BootInstant;
 use crate::codes::log_warn;
+use crate::os::clock::BootInstant;
 use crate::store::api::error::shown;
 use crate::store::engine::Server as _;
 

@@ -7,8 +7,8 @@ use super::error::RequestError;
 use super::reply::{AcquireReply, Reply, ScriptReply};
 use super::wait::QueuePosition;
 use super::{RedisStore, lock};
-use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, AcquireResult, Key, WaitMode};
+use crate::os::clock::BootInstant;
 use crate::store::StoreError;
 
 /// The first time limit for a waiter's request if another server may take over.

@@ -15,7 +15,7 @@ use super::pool::RequestOptions;
 use super::request::Request;
 use super::slot::SLOTS;
 use super::{lock, reply};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::net::hosts::share_of_time;
 
 /// The maximum number of redirections of a request. More of them mean that the nodes do not agree yet.

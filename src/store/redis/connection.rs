@@ -11,7 +11,7 @@ use redis::{Cmd, Parser, Value, cmd};
 use super::address::{Access, Endpoint};
 use super::error::{RequestError, ServerError, is_full};
 use super::reply;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::net::cancel::CancelToken;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::stream::{DeadlineSocket, Stream};
@@ -287,7 +287,7 @@ mod tests {
     use socket2::Socket;
 
     use super::{CancelToken, Connection, DeadlineSocket, Endpoint, MAX_REPLY_BYTES, RequestError, Stream};
-    use crate::clock::BootInstant;
+    use crate::os::clock::BootInstant;
 
     #[test]
     fn small_values_count_towards_the_memory_limit() {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use super::RedisStore;
 use super::address::Endpoint;
-use crate::clock::BootInstant;
 use crate::model::{Key, Record};
+use crate::os::clock::BootInstant;
 use crate::store::{Store as _, StoreError};
 
 impl RedisStore {

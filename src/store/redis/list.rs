@@ -12,8 +12,8 @@ use super::error::RequestError;
 use super::fan_out::fan_out;
 use super::reply::{self, Reply};
 use super::request::Request;
-use crate::clock::BootInstant;
 use crate::model::{Key, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 use crate::store::{ErrorKind, Inspected, Listing, Scope, Store as _, StoreError};
 

@@ -8,8 +8,8 @@ use super::error::RequestError;
 use super::pool::RequestOptions;
 use super::reply::{self, Reply};
 use super::{Address, RedisStore};
-use crate::clock::BootInstant;
 use crate::model::{Fence, Key, LAYOUT, LeaseId, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply, StoreError};
 
 /// The script with the steps that change a ring's node list.

@@ -57,11 +57,11 @@ use super::{
     Capabilities, Connections, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, examination,
     lock,
 };
-use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 use crate::store::diagnosis::Diagnosis;
 

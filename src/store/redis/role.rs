@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::pool::RequestOptions;
 use super::request::Request;
 use super::{RedisStore, sentinel};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 use crate::store::{ErrorKind, Store as _, StoreError};
 

@@ -9,7 +9,7 @@ use super::fan_out::fan_out;
 use super::pool::{ConnectionPool, RequestOptions, is_refusal};
 use super::request::Request;
 use super::sentinel::MasterResolver;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// The servers of a store.
 pub(super) struct Router {

@@ -16,8 +16,8 @@ use super::address::{Access, Endpoint, Sentinels};
 use super::connection::Connection;
 use super::error::RequestError;
 use super::{lock, reply};
-use crate::clock::BootInstant;
-use crate::signal;
+use crate::os::clock::BootInstant;
+use crate::os::signal;
 use crate::store::net::cancel::CancelToken;
 use crate::store::net::credentials::{Credentials, CurrentCredentials};
 

@@ -8,8 +8,8 @@ use super::error::RequestError;
 use super::reply::{self, Reply};
 use super::request::Request;
 use super::{RedisStore, arguments, lock};
-use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, Key, LevelId, Record, Released};
+use crate::os::clock::BootInstant;
 use crate::store::multi::quorum::{NodeUptime, Origin, Vote, Voter};
 use crate::store::{StoreError, WaitFor};
 

@@ -13,8 +13,8 @@ use super::pool::is_refusal;
 use super::reply::{self, QueuedReply};
 use super::request::Request;
 use super::{RedisStore, lock};
-use crate::clock::BootInstant;
 use crate::model::{Key, LeaseId, LevelId, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
 
 /// The default time to wait for messages to a holder.

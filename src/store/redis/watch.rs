@@ -13,8 +13,8 @@ use super::address::{Address, Endpoint};
 use super::connection::Connection;
 use super::error::RequestError;
 use super::{RedisStore, reply};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record};
+use crate::os::clock::BootInstant;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How long the server may be silent before it is asked for a sign of life.

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::os::clock::BootInstant;
 use crate::store::api::error::Rejection;
 use crate::store::api::listing::{Page, Reach};
 use crate::store::diagnosis::Diagnosis;

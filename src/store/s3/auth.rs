@@ -12,10 +12,10 @@ use super::error::{Reported, RequestError};
 use super::profile::Files;
 use super::runtime::Host;
 use super::source::Source;
-use crate::clock::{BootInstant, wall_clock};
 use crate::codes::log_warn;
 use crate::model::Timestamp;
-use crate::signal;
+use crate::os::clock::{BootInstant, wall_clock};
+use crate::os::signal;
 use crate::store::lock;
 use crate::store::net::http::Security;
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::S3Backend;
 use super::error::RequestError;
 use super::request::{Condition, Object, hash};
-use crate::clock::BootInstant;
 use crate::model::Timestamp;
+use crate::os::clock::BootInstant;
 use crate::store::lock;
 use crate::store::net::http::Connection;
 

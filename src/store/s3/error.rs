@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::url::Address;
 use super::xml;
-use crate::clock::wall_clock;
+use crate::os::clock::wall_clock;
 use crate::store::ErrorKind;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::http::Response;

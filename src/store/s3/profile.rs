@@ -5,7 +5,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use super::ini;
-use crate::{sys, user_file};
+use crate::os::{sys, user_file};
 
 /// A value of a variable or a file. It may be a secret.
 #[derive(Clone)]

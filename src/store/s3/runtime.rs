@@ -23,12 +23,12 @@ use ureq::http::Response;
 use super::error::Reported;
 use super::profile::{Section, Setting};
 use super::xml;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
+use crate::os::sys::{self, SignalState};
+use crate::os::user_file;
 use crate::store::net::credentials;
 use crate::store::net::http::{self, Connection, Request, Security};
 use crate::store::net::start_as_text;
-use crate::sys::{self, SignalState};
-use crate::user_file;
 
 /// How long a program or a service may take to provide credentials.
 const SOURCE_LIMIT: Duration = Duration::from_secs(30);
@@ -173,12 +173,12 @@ fn run(program: &str, args: &[String]) -> io::Result<CommandOutput> {
     let mut command = Command::new(program);
     SignalState::plain().hand_to(&mut command);
     command.args(args).stdin(Stdio::null()).stdout(OwnedFd::from(theirs)).stderr(Stdio::null());
-    let mut child = crate::process::spawn_helper(&mut command)?;
+    let mut child = crate::os::process::spawn_helper(&mut command)?;
     drop(command);
     let mut stdout = Vec::new();
     let read = credentials::read_output(&ours, &mut stdout);
     if read.is_err() {
-        crate::process::kill_helper(&mut child)?;
+        crate::os::process::kill_helper(&mut child)?;
     }
     // If SIGCHLD is ignored, the status is lost, and the output decides.
     let status = child.wait().map_or(0, |status| status.code().unwrap_or(-1));

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use super::S3Backend;
 use super::error::{Reported, RequestError};
 use super::request::{Condition, Object};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::engine::CoarseTime;
 use crate::store::net::http::{Connection, Response};
 

@@ -10,8 +10,8 @@ use super::conditions::Checked;
 use super::error::{Reported, RequestError};
 use super::request::{Condition, Stamp};
 use super::url::object_of;
-use crate::clock::BootInstant;
 use crate::model::{Key, Record, RecordError, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::api::error::no_record;
 use crate::store::engine::{
     Backoff, Call, Overflow, Read, RecentWrites, Server, Snapshot, Swapped, Transactions, Write,

@@ -3,7 +3,7 @@
 use super::S3Backend;
 use super::error::RequestError;
 use super::transact::Version;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::engine::{Polling, Read, Sleep, Wait, Waits, Woken};
 use crate::store::net::http::Connection;
 

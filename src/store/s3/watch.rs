@@ -7,8 +7,8 @@ use super::S3Backend;
 use super::error::RequestError;
 use super::transact::KEYS;
 use super::url::key_of;
-use crate::clock::{self, BootInstant};
 use crate::model::{Key, Record};
+use crate::os::clock::{self, BootInstant};
 use crate::store::engine::Remote as _;
 use crate::store::{Changed, Observer, StoreError};
 

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::rows::{READ_BATCH, Row, end_of_page, key_of};
-use crate::clock::BootInstant;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 use crate::store::lock;
 
 /// How often an observer compares the versions if no notification arrives. There are few observers.

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use dlock::clock::BootInstant;
+use dlock::os::clock::BootInstant;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub(super) const FILE: Dump = Dump {
         pages.sort_by_key(|page| page["file"].to_string());
         pages.into()
     },
-    restore: |store, kept| restore(store, kept, dlock::process::boot_id().expect("the kernel has one")),
+    restore: |store, kept| restore(store, kept, dlock::os::process::boot_id().expect("the kernel has one")),
     records: |_, kept| items(kept).iter().map(|page| text(page, "record").to_owned()).collect(),
     // With these long notes, the record reaches beyond the start of a tail.
     queue: (28, 1000),

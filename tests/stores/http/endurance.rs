@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dlock::clock::jitter;
+use dlock::os::clock::jitter;
 use nix::sys::signal::Signal;
 
 use crate::support::journal::Journal;

@@ -6,8 +6,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use super::memory::Stored;
-use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, Record, Terms, Timestamp, Waiter};
+use crate::os::clock::BootInstant;
 use crate::store::engine::overflow;
 
 /// How long after a client the last waiter of a record may have come before the client may skip the overflow queue.

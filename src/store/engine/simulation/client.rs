@@ -9,13 +9,13 @@ use nix::sys::signal::Signal;
 
 use super::checks::{self, Counts};
 use super::{FAULTS_END, below, pick, request, up_to};
-use crate::clock::{BootInstant, sleep};
 use crate::holder::renewals::Renewals;
 use crate::holder::wait::{
     Answer, Claim, End, Ended, Goal, Joining, PoolClaim, Step, TryResult, Wait, WaitLimit, perform,
 };
 use crate::holder::{Lease, Timeouts, new_lease_id};
 use crate::model::{AcquireRequest, CommandExit, Details, Key, LevelState, Terms};
+use crate::os::clock::{BootInstant, sleep};
 use crate::store::{ErrorKind, Store, StoreError, lock};
 
 pub(super) const TTL: Duration = Duration::from_secs(15);

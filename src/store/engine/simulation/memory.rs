@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::network::Network;
 use super::{Bug, checks};
-use crate::clock::BootInstant;
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
+use crate::os::clock::BootInstant;
 use crate::os::send_time;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::memory::{Refusal, RequestError, Tables};
 use super::weather::{Forecast, Weather};
 use super::{FAULTS_END, below, up_to};
-use crate::clock::{BootInstant, sleep};
+use crate::os::clock::{BootInstant, sleep};
 use crate::store::lock;
 
 /// The longest time that a message usually takes.

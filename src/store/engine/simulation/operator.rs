@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::memory::MemoryBackend;
 use super::{FAULTS_END, below, checks, pick, up_to};
-use crate::clock::{BootInstant, sleep};
 use crate::model::{Key, LeaseId, OwnerInfo, Pause, Timestamp};
+use crate::os::clock::{BootInstant, sleep};
 use crate::store::{RecordStore, Store as _, StoreError};
 
 /// Intervenes from time to time until the faults end.

@@ -10,10 +10,10 @@ use super::memory::{MemoryBackend, Tables};
 use super::network::{Cut, Network};
 use super::weather::{Forecast, Weather};
 use super::{client, request};
-use crate::clock::{BootInstant, sleep};
 use crate::holder::renewals::{Loss, Renewals};
 use crate::holder::{Lease, MAX_BACKOFF, REQUEST_TIMEOUT, new_lease_id};
 use crate::model::{CommandExit, Key, Released};
+use crate::os::clock::{BootInstant, sleep};
 use crate::os::simulated_time;
 use crate::store::{RecordStore, Store, WaitFor};
 

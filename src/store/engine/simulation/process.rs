@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::memory::MemoryBackend;
 use super::network::Network;
 use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, request, up_to};
-use crate::clock::{BootInstant, Deadline, sleep};
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Details, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed,
     Request, Terms, WaitMode,
 };
+use crate::os::clock::{BootInstant, Deadline, sleep};
 use crate::os::simulated_time::random;
 use crate::store::{RecordStore, Store as _, WaitFor};
 

@@ -4,8 +4,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::memory::{Connection, Refusal, RequestError};
-use crate::clock::BootInstant;
 use crate::model::{AcquireRequest, AcquireResult, Key, LeaseId, Record, Timestamp};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{
     Admission, Client, Entry, Liveness, Overflow, Read, Remote, Server, Snapshot, Swapped, Transactions, Wait, Waits,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::client::TTL;
 use super::{FAULTS_END, pick, up_to};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 
 /// What the server does besides its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use super::auth::Login;
 use super::gateway::{Gateway, parse_streamed};
 use super::grpc::Grpc;
 use super::transport::{Answer, Reply, Transport};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::etcd::address;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::credentials::Credentials;

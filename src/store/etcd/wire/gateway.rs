@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::answer::{Refusal, Streamed, WatchMessage};
 use super::api::{Body as _, Call, Method, WATCH, Watch};
 use super::transport::{Answer, DATE_PATH, MAX_BODY, MAX_HEAD, Reply, Transport};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::start_as_text;
 use crate::store::net::stream::{BufferedStream, Stream};
@@ -316,7 +316,7 @@ mod tests {
     use socket2::Socket;
 
     use super::{BufferedStream, Gateway, Stream, Transport as _};
-    use crate::clock::BootInstant;
+    use crate::os::clock::BootInstant;
     use crate::store::net::stream::DeadlineSocket;
 
     fn in_a_moment() -> BootInstant {

@@ -12,7 +12,7 @@ use super::api::{Body as _, Call, GRANT, Method, WATCH, Watch};
 use super::hpack;
 use super::http2::{Http2, Response};
 use super::transport::{Answer, DATE_PATH, Reply, Transport};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::{BufferedStream, Stream};
 
@@ -291,7 +291,7 @@ mod tests {
     use socket2::Socket;
 
     use super::{BufferedStream, Grpc, Stream, Transport as _, refusal};
-    use crate::clock::BootInstant;
+    use crate::os::clock::BootInstant;
     use crate::store::etcd::wire::api;
     use crate::store::etcd::wire::http2::Response;
     use crate::store::net::stream::DeadlineSocket;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::hpack;
 use super::transport::{MAX_BODY, MAX_HEAD};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::etcd::error::{RequestError, ServerError};
 use crate::store::net::stream::BufferedStream;
 
@@ -437,7 +437,7 @@ mod tests {
     use socket2::Socket;
 
     use super::{FIRST_WINDOW, HEAD, Http2, PREFACE, REFUSED, flag, frame, put_frame};
-    use crate::clock::BootInstant;
+    use crate::os::clock::BootInstant;
     use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 
     fn connect() -> (Http2, UnixStream) {

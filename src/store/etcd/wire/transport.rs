@@ -2,7 +2,7 @@
 
 use super::answer::{Refusal, WatchMessage};
 use super::api::{Call, Watch};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::etcd::error::RequestError;
 use crate::store::net::stream::Stream;
 

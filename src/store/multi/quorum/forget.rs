@@ -2,8 +2,8 @@
 
 use super::node::Round;
 use super::{Quorum, SEND_TIMEOUT};
-use crate::clock::BootInstant;
 use crate::model::{Forgotten, Key, Record};
+use crate::os::clock::BootInstant;
 use crate::store::StoreError;
 
 impl Quorum {

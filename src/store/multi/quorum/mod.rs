@@ -28,11 +28,11 @@ pub use self::voter::{NodeUptime, Origin, Vote, Voter};
 
 use super::doctor;
 use super::observer::Observers;
-use crate::clock::BootInstant;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
     Refusal, RefusedRun, Released, Renewed, Schedule, SkipReason, Terms, Timestamp, Unlocked,
 };
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{

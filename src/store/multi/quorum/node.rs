@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::Voter;
-use crate::clock::BootInstant;
-use crate::signal;
+use crate::os::clock::BootInstant;
+use crate::os::signal;
 use crate::store::{ErrorKind, StoreError, lock};
 
 /// The stack size of a node's thread in bytes. It needs no more; the main thread has 8 MiB.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::node::{Round, timeout_errors};
 use super::{Quorum, Voter};
-use crate::clock::BootInstant;
 use crate::model::{CommandExit, Event, JobNote, Key, LevelId, Record, Terms};
+use crate::os::clock::BootInstant;
 use crate::os::time_limit;
 use crate::store::{Inspected, StoreError};
 

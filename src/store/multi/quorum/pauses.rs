@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::node::Round;
 use super::tally::majority;
 use super::{Quorum, SEND_TIMEOUT};
-use crate::clock::BootInstant;
 use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Pause, Record, Timestamp, matches};
+use crate::os::clock::BootInstant;
 use crate::store::{Scope, Store as _, StoreError};
 
 /// A pause that ends sooner than this is not worth a correction. The nodes end it at slightly different times.

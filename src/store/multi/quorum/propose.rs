@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::node::{Round, timeout_errors};
 use super::tally::{Tally, VoteDecision};
 use super::{GRACE, Quorum, SEND_TIMEOUT, Vote, lock, wait};
-use crate::clock::{BootInstant, Deadline};
 use crate::model::{
     AcquireRequest, AcquireResult, Fence, Grant, Holder, Key, LevelId, Proposal, Refusal, Released, WaitMode,
 };
+use crate::os::clock::{BootInstant, Deadline};
 use crate::store::{Store as _, StoreError};
 
 /// The longest pause after a vote that has collided with another one, on nodes that are near.
@@ -300,6 +300,6 @@ impl Quorum {
 ///
 /// It is higher than `seen`, and higher than the proposals of clients that read the clock earlier.
 fn next_fence(seen: Fence) -> Fence {
-    let now = crate::clock::wall_clock();
+    let now = crate::os::clock::wall_clock();
     Fence(u64::try_from(now.as_micros()).unwrap_or_default().max(seen.0 + 1))
 }

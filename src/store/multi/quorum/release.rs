@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::node::{Answered, Node, Round, timeout_errors};
 use super::past::ALL_NODES;
 use super::{GRACE, Quorum, SEND_TIMEOUT};
-use crate::clock::BootInstant;
 use crate::model::{CommandExit, Key, LevelId, Released};
+use crate::os::clock::BootInstant;
 use crate::store::{StoreError, WaitFor, lock};
 
 /// How often dlock looks whether a node has been sent its request.

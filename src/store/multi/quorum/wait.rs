@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::node::{Node, spawn};
 use super::tally::Tally;
 use super::{Quorum, Voter};
-use crate::clock::{BootInstant, jitter};
 use crate::model::{AcquireResult, Key, LevelId};
+use crate::os::clock::{BootInstant, jitter};
 use crate::store::{ErrorKind, Store as _, StoreError, WaitFor};
 
 /// The longest sleep without a notification, give or take a quarter. Notifications can get lost.

@@ -22,12 +22,12 @@ use self::reconfigure::{Claim, Reconfiguration, ReconfigureOutcome};
 use super::doctor;
 use super::fan_out::fan_out;
 use super::observer::Observers;
-use crate::clock::BootInstant;
 use crate::codes::log_info;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
     Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
 };
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
     Address, Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store,
@@ -185,7 +185,7 @@ impl fmt::Debug for Ring {
 }
 
 fn os_error(what: &str, error: &io::Error) -> StoreError {
-    StoreError::new(ErrorKind::Os, format_args!("{what}: {}", crate::sys::words(error))).before_anything()
+    StoreError::new(ErrorKind::Os, format_args!("{what}: {}", crate::os::sys::words(error))).before_anything()
 }
 
 /// Returns the results of the nodes that answer, unless none does.

@@ -5,7 +5,7 @@ use super::login_method::{Channel, Login, Method};
 use super::packet::{ERROR, Fields, push_with_length};
 use super::session;
 use super::ssl_mode::SslMode;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::mysql::address::{Access, Address};
 use crate::store::mysql::error::RequestError;
 use crate::store::net::socket::Endpoint;

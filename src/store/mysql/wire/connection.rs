@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::packet::{ERROR, Fields};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
 use crate::store::mysql::schema::{USUAL_TIMEOUT, leave_turnstile};
 use crate::store::net::budget::Budget;

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use super::connection::{Connection, QueryResult};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
 use crate::store::mysql::schema::READ_ONLY;
 

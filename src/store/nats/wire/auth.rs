@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::connection::{Connection, KnownServer, Received, Request, ServerInfo};
 use super::nkey::Seed;
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
 use crate::store::nats::error::{RequestError, ServerError};
 use crate::store::net::credentials;
@@ -160,7 +160,7 @@ fn read(file: &Path) -> Result<String, RequestError> {
         return Err(invalid_file(file, "it is not a regular file"));
     }
     let contents = credentials::read_file(file, 1).map_err(|error| {
-        RequestError::Config(format!("cannot read '{}': {}", file.display(), crate::sys::words(&error)))
+        RequestError::Config(format!("cannot read '{}': {}", file.display(), crate::os::sys::words(&error)))
     })?;
     Ok(String::from_utf8_lossy(&contents.unmarked()).replace('\0', ""))
 }

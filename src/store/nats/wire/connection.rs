@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 pub(in crate::store) use super::server_info::{KnownServer, ServerInfo};
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::nats::error::{RequestError, ServerError, is_missing_permission};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
@@ -438,7 +438,7 @@ mod tests {
     use socket2::Socket;
 
     use super::{Connection, Endpoint, Received, Stream};
-    use crate::clock::BootInstant;
+    use crate::os::clock::BootInstant;
     use crate::store::net::stream::DeadlineSocket;
 
     #[test]

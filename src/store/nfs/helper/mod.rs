@@ -26,7 +26,7 @@ use self::share::Share;
 use super::error::Reported;
 use super::protocol::{HELPER_ARGUMENT, Request};
 use crate::os::channel;
-use crate::process;
+use crate::os::process;
 use crate::store::StoreError;
 
 /// The name of the process.

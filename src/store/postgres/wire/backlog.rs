@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::lock;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::DeadlineSocket;

@@ -13,7 +13,7 @@ use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 
-use crate::clock::BootInstant;
+use crate::os::clock::BootInstant;
 use crate::store::net::budget::Budget;
 use crate::store::net::into_text;
 use crate::store::net::pool::PooledConnection;

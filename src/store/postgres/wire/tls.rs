@@ -8,11 +8,11 @@ use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 use super::security::{Authorities, Certificates, Mode, Security};
 use crate::codes::log_warn_once;
+use crate::os::sys;
 use crate::store::net::pem;
 use crate::store::net::tls::{self, Tls};
 use crate::store::net::verifier::{Trusted, Verifier};
 use crate::store::net::x509::Certificate;
-use crate::sys;
 
 impl Security {
     /// Returns the TLS configuration for these settings.

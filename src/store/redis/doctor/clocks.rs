@@ -3,8 +3,8 @@
 use redis::cmd;
 
 use super::count;
-use crate::clock::BootInstant;
 use crate::codes::FindingId;
+use crate::os::clock::BootInstant;
 use crate::store::ErrorKind;
 use crate::store::diagnosis::Finding;
 use crate::store::multi::clock_reading::ClockReading;

@@ -7,8 +7,8 @@ use redis::{Value, cmd};
 
 use super::server::{ServerInfo, parse_lines};
 use super::{MIN_VOTERS, count, distinct, each_once, is_replaced_too_late, span};
-use crate::clock::BootInstant;
 use crate::codes::FindingId;
+use crate::os::clock::BootInstant;
 use crate::store::ErrorKind;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::redis::address::Endpoint;

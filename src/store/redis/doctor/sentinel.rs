@@ -5,8 +5,8 @@ use std::time::Duration;
 use redis::Value;
 
 use super::{MIN_VOTERS, distinct, each_once, is_replaced_too_late, span};
-use crate::clock::BootInstant;
 use crate::codes::FindingId;
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::net::cancel::CancelToken;
 use crate::store::net::tls::TlsConfig;

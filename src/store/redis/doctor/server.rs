@@ -4,8 +4,8 @@ use std::collections::HashMap;
 
 use redis::{Cmd, Value, cmd};
 
-use crate::clock::BootInstant;
 use crate::codes::FindingId;
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::net::tls::TlsConfig;
 use crate::store::redis::address::Endpoint;
