@@ -72,7 +72,7 @@ impl Request<'_> {
     ) -> Result<Reply<T>, StoreError> {
         let try_once = Arc::new(try_once);
         let began = BootInstant::now();
-        let has_connections = self.store.capabilities().beats;
+        let has_connections = self.store.capabilities().needs_heartbeat;
         let mut tries = Tries::new(self.limits, began);
         let tasks = Tasks::new();
         let mut errors = Errors::default();

@@ -52,8 +52,8 @@ impl Clock for Standstill {
 
 impl Record {
     /// Returns the answer that a request would get if it did not wait. The record must have been read just now.
-    pub(crate) fn foresee(&self, request: &AcquireRequest) -> Decision {
-        let request = AcquireRequest { patience: WaitMode::None, ..request.clone() };
+    pub(crate) fn dry_run(&self, request: &AcquireRequest) -> Decision {
+        let request = AcquireRequest { wait_mode: WaitMode::None, ..request.clone() };
         let mut copy = self.clone();
         let result = copy.acquire(&Standstill, &request);
         copy.explain(&request, result)

@@ -81,7 +81,7 @@ impl Record {
             return AcquireResult::Granted(self.grant(now, request, waiter.as_ref()));
         }
         // Each grant changes the fence, so a wait for the expected fence could never succeed.
-        let wait_mode = if request.if_fence.is_some() { WaitMode::None } else { request.patience };
+        let wait_mode = if request.if_fence.is_some() { WaitMode::None } else { request.wait_mode };
         match wait_mode {
             WaitMode::None => {
                 self.queue.retain(|waiter| waiter.lease != request.lease);

@@ -194,12 +194,12 @@ mod tests {
                 waiter.mode = if below(20) == 0 { modes[usize::try_from(below(3)).expect("small")] } else { usual };
             }
             let clock = Dead(below(12).saturating_sub(8) * below(20));
-            let request = |lease, mode, patience| AcquireRequest {
+            let request = |lease, mode, wait_mode| AcquireRequest {
                 lease,
                 level: lease,
                 mode,
                 ttl: None,
-                patience,
+                wait_mode,
                 if_fence: None,
                 proposal: None,
                 min_hold: std::time::Duration::ZERO,
@@ -212,8 +212,8 @@ mod tests {
                 whole.acquire(&clock, &request(lease(999), whole.queue[0].mode, WaitMode::None));
             }
             let me = lease([999, 1, 2, 7, below(150), 1000 + case][usize::try_from(below(6)).expect("small")]);
-            let patience = if below(2) == 0 { WaitMode::None } else { WaitMode::Attended };
-            let (acquires, request) = (below(3) > 0, request(me, usual, patience));
+            let wait_mode = if below(2) == 0 { WaitMode::None } else { WaitMode::Attended };
+            let (acquires, request) = (below(3) > 0, request(me, usual, wait_mode));
             let change = |record: &mut Record| {
                 if acquires {
                     format!("{:?}", record.acquire(&clock, &request))

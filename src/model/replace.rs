@@ -11,7 +11,7 @@ impl Record {
     ///
     /// A waiter repeats this with each request, because a pause may have ended. It spares the holders that came after it.
     pub(super) fn replace(&mut self, now: Timestamp, request: &Request) {
-        if !request.terms.replace || request.patience == WaitMode::None || request.if_fence.is_some() {
+        if !request.terms.replace || request.wait_mode == WaitMode::None || request.if_fence.is_some() {
             return;
         }
         let by = OwnerInfo { process: None, ..request.info.clone() };

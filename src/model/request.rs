@@ -58,7 +58,7 @@ pub struct AcquireRequest {
     /// is alive.
     pub ttl: Option<Duration>,
     /// Whether to wait in the queue.
-    pub patience: WaitMode,
+    pub wait_mode: WaitMode,
     /// Grants the key only if its fence still has this value and the key is free. Such a request never waits.
     pub if_fence: Option<Fence>,
     /// The proposed fence if several nodes vote on the request. Without it, the record alone decides.

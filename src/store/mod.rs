@@ -13,8 +13,6 @@ mod etcd;
 mod file;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
-#[cfg(feature = "redis")]
-mod multi;
 #[cfg(feature = "mysql")]
 #[expect(clippy::doc_markdown, reason = "MySQL and MariaDB are names, and not code")]
 mod mysql;
@@ -48,9 +46,9 @@ pub use self::api::record_store::RecordStore;
 pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};
 pub(crate) use self::api::{diagnosis, parallel, retry};
 #[cfg(feature = "redis")]
-pub use self::multi::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
+pub use self::redis::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]
-pub use self::multi::ring::{Connect, KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
+pub use self::redis::ring::{Connect, KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
 pub(crate) use self::registry::address::StoreAddress;
 pub use self::registry::fresh_credentials::{ReadUrl, RefreshingStore};
 pub use self::registry::open::{OpenMode, open, open_guards};

@@ -71,7 +71,7 @@ impl RecordBackend for Memory {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: Duration::ZERO }
+        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO }
     }
 
     fn transact<T>(
@@ -147,7 +147,7 @@ impl Fixture {
 
     fn acquire(&self, wait: Option<Duration>) -> Result<Acquired, StoreError> {
         let id = holder::new_lease_id().expect("random bytes");
-        let ask = AcquireRequest { patience: WaitMode::SignOfLife(Duration::from_secs(15)), ..ask::ask(id, self.ttl) };
+        let ask = AcquireRequest { wait_mode: WaitMode::SignOfLife(Duration::from_secs(15)), ..ask::ask(id, self.ttl) };
         let limits = Timeouts { wait, store: Duration::from_secs(5) };
         let mut held = LeaseSet::new(Arc::clone(&self.store));
         holder::acquire(&mut held, &self.key, &ask, limits, &mut self.events.borrow_mut(), &|| Some(Box::new(())))

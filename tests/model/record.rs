@@ -33,7 +33,7 @@ fn lease(number: u8) -> LeaseId {
 fn ask(number: u8) -> AcquireRequest {
     AcquireRequest {
         mode: Mode::Slots(2.try_into().expect("2 is above 0")),
-        patience: WaitMode::SignOfLife(Duration::from_secs(15)),
+        wait_mode: WaitMode::SignOfLife(Duration::from_secs(15)),
         min_hold: Duration::from_secs(60),
         max_reentry: 16,
         info: OwnerInfo { host: "web3".into(), pid: 4121, program: Some("rsync".into()), ..OwnerInfo::default() },

@@ -11,7 +11,7 @@ pub(crate) fn ask(lease: LeaseId, ttl: Duration) -> AcquireRequest {
         level: lease,
         mode: Mode::Exclusive,
         ttl: Some(ttl),
-        patience: WaitMode::None,
+        wait_mode: WaitMode::None,
         if_fence: None,
         proposal: None,
         min_hold: Duration::ZERO,

@@ -102,7 +102,7 @@ fn ask_store(jobs: &Jobs, store: &dyn Store) -> Result<Table, ExitError> {
             table.push(row(job, &record.map_err(|error| about_record(&job.key, error))?, clocks));
         }
     }
-    retry(settings, store, || store.foresee_creation())?;
+    retry(settings, store, || store.missing_setup())?;
     Ok(table)
 }
 

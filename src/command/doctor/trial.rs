@@ -112,9 +112,9 @@ fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -
     }))
 }
 
-fn request(ttl: Duration, patience: WaitMode) -> Result<AcquireRequest, StoreError> {
+fn request(ttl: Duration, wait_mode: WaitMode) -> Result<AcquireRequest, StoreError> {
     let lease = holder::new_lease_id().map_err(|error| StoreError::new(ErrorKind::Os, error))?;
-    Ok(acquire::hidden_request(lease, ttl, patience))
+    Ok(acquire::hidden_request(lease, ttl, wait_mode))
 }
 
 impl Trial<'_> {
@@ -128,7 +128,7 @@ impl Trial<'_> {
             );
         }
         self.step = "be refused a key that is held";
-        let refused = self.ask(&AcquireRequest { patience: WaitMode::None, ..self.waiter.clone() })?;
+        let refused = self.ask(&AcquireRequest { wait_mode: WaitMode::None, ..self.waiter.clone() })?;
         self.expect(matches!(refused, AcquireResult::Busy(..)), "it grants the key twice")?;
         self.step = "wait for a key";
         let queued = self.ask(&self.waiter)?;

@@ -61,13 +61,13 @@ fn at_least(name: &str, wanted: Duration, store: &dyn Store) -> Duration {
 }
 
 /// Returns the request of this process for an exclusive lease on a key of dlock's own.
-pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, patience: WaitMode) -> AcquireRequest {
+pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, wait_mode: WaitMode) -> AcquireRequest {
     AcquireRequest {
         lease,
         level: lease,
         mode: Mode::Exclusive,
         ttl: Some(ttl),
-        patience,
+        wait_mode,
         if_fence: None,
         proposal: None,
         min_hold: Duration::ZERO,
@@ -78,8 +78,8 @@ pub(in crate::command) fn plain_request(lease: LeaseId, ttl: Duration, patience:
 }
 
 /// Returns [`plain_request`] for a hidden key. It ignores pauses, because an older version may have paused all keys.
-pub(in crate::command) fn hidden_request(lease: LeaseId, ttl: Duration, patience: WaitMode) -> AcquireRequest {
-    let request = plain_request(lease, ttl, patience);
+pub(in crate::command) fn hidden_request(lease: LeaseId, ttl: Duration, wait_mode: WaitMode) -> AcquireRequest {
+    let request = plain_request(lease, ttl, wait_mode);
     let terms = model::Terms { ignore_pause: true, ..model::Terms::default() };
     AcquireRequest {
         info: request.info.with_details(&model::Details { terms, ..model::Details::default() }),
@@ -105,7 +105,7 @@ pub(in crate::command) fn new_request(
         level: lease,
         mode: options.mode,
         ttl: Some(effective_ttl(options.ttl, store)),
-        patience: wait_mode,
+        wait_mode: wait_mode,
         if_fence: options.if_fence,
         proposal: None,
         min_hold: if min_hold.is_zero() { min_hold } else { at_least("'--min-hold'", min_hold, store) },

@@ -200,7 +200,7 @@ impl Claim {
     /// Requests the lease of the enclosing run again, unless the `record` shows that it is still the turn of another run.
     fn await_turn(&mut self, record: &Record) -> Result<TryResult, StoreError> {
         let entry = AcquireRequest { level: new_id()?, ..self.wanted.clone() };
-        Ok(match (record.foresee(&entry), record.hold(entry.lease)) {
+        Ok(match (record.dry_run(&entry), record.hold(entry.lease)) {
             (Decision::Busy(..), Some(holder)) if holder.is_shared_around(&Request::of(&entry)) => {
                 TryResult::Done(Answer::Refused(record.key.clone(), Refusal::Narrower(Mode::Shared)))
             }

@@ -82,7 +82,7 @@ impl PoolClaim {
         let Some(key) = self.candidates.pop_front() else { return Ok(self.taken()) };
         let (wanted, level) = (&self.requests[&key], new_id()?);
         let lease = if is_entry(wanted) { wanted.lease } else { level };
-        let request = AcquireRequest { lease, level, patience: WaitMode::None, ..wanted.clone() };
+        let request = AcquireRequest { lease, level, wait_mode: WaitMode::None, ..wanted.clone() };
         self.claim = Some((key.clone(), Claim::new(Arc::clone(self.store()), key, request, Joining::Enter)));
         Ok(TryResult::Again)
     }
@@ -106,7 +106,7 @@ fn may_enter(record: &Record, request: &AcquireRequest) -> bool {
 
 /// Returns whether it is the turn of another run inside the lease of an enclosing run.
 fn must_wait(record: &Record, request: &AcquireRequest) -> bool {
-    let is_busy = matches!(record.foresee(request), Decision::Busy(..));
+    let is_busy = matches!(record.dry_run(request), Decision::Busy(..));
     is_busy && record.hold(request.lease).is_some_and(|holder| !holder.is_shared_around(&Request::of(request)))
 }
 

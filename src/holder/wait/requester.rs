@@ -79,7 +79,7 @@ impl Requester {
 
     /// Returns whether a granted lease expires unless it is renewed.
     fn needs_renewal(&self) -> bool {
-        self.store.capabilities().beats || !self.request.attended
+        self.store.capabilities().needs_heartbeat || !self.request.attended
     }
 
     /// Returns the lease of a grant whose ttl counts from `sent`.

@@ -152,11 +152,11 @@ impl<'a> Fleet<'a> {
         self.log.known_since[usize::from(is_new)].get_or_insert(self.store.now);
         self.log.changed_at = is_new.then(|| self.log.changed_at.unwrap_or(self.store.now));
         let line = &lines[usize::from(is_new)];
-        let foreseen = self.store.dry_run(line, host.ahead);
+        let predicted = self.store.dry_run(line, host.ahead);
         let attempts = self.log.attempts.len();
         let is_settled = self.run(number, line);
         let started = self.log.attempts.get(attempts).zip(self.store.record.starts.as_ref());
-        if foreseen != started.map(|(attempt, starts)| (attempt.time, starts.count)) {
+        if predicted != started.map(|(attempt, starts)| (attempt.time, starts.count)) {
             self.log.surprise.get_or_insert(self.store.now);
         }
         let times = if is_new { &self.month.new.times } else { &self.month.old.times };

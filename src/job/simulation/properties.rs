@@ -23,7 +23,7 @@ pub(super) fn check(month: &Month, log: &Log) -> Result<(), String> {
         ("has no success, and nothing has reported that", unreported_time),
         ("has no success, although the job has only a hiccup or one broken host", lost_time),
         ("has an alarm, although the job has succeeded for its latest time", false_alarm),
-        ("has a run that its dry run has not foreseen", |_, log| log.surprise),
+        ("has a run that its dry run has not predicted", |_, log| log.surprise),
         ("is missed only in a view, or is missing there", views::wrong_day),
     ];
     for (fault, find) in properties {

@@ -90,7 +90,7 @@ impl Store {
     /// Returns the scheduled time and the number of the attempt that `--dry-run` announces, if it announces an attempt.
     pub(super) fn dry_run(&mut self, line: &Line, ahead: i64) -> Option<(Timestamp, u32)> {
         let request = request(self.new_lease(), &line.info, MINUTE);
-        let gets_key = matches!(self.record.foresee(&request), Decision::Granted(..));
+        let gets_key = matches!(self.record.dry_run(&request), Decision::Granted(..));
         let clocks = self.clocks(ahead);
         let check = Check {
             line,
@@ -203,7 +203,7 @@ fn request(lease: LeaseId, info: &OwnerInfo, ttl: Duration) -> AcquireRequest {
         level: lease,
         mode: Mode::Exclusive,
         ttl: Some(ttl),
-        patience: WaitMode::None,
+        wait_mode: WaitMode::None,
         if_fence: None,
         proposal: None,
         min_hold: Duration::ZERO,

@@ -168,9 +168,9 @@ pub trait RecordBackend: Send + Sync {
         None
     }
 
-    /// See [`Store::foresee_creation`].
+    /// See [`Store::missing_setup`].
     #[doc(hidden)]
-    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
 

@@ -70,15 +70,15 @@ impl<R: RecordBackend> RecordStore<R> {
     /// expires. Otherwise both do.
     fn adapt(&self, request: &AcquireRequest) -> AcquireRequest {
         let mut request = request.clone();
-        if self.0.capabilities().beats {
-            if request.patience == WaitMode::Attended {
-                request.patience = WaitMode::SignOfLife(WAITER_TTL);
+        if self.0.capabilities().needs_heartbeat {
+            if request.wait_mode == WaitMode::Attended {
+                request.wait_mode = WaitMode::SignOfLife(WAITER_TTL);
             }
             return request;
         }
         request.ttl = request.ttl.filter(|_| !request.attended);
-        if request.patience != WaitMode::None {
-            request.patience = WaitMode::Attended;
+        if request.wait_mode != WaitMode::None {
+            request.wait_mode = WaitMode::Attended;
         }
         request
     }
@@ -247,8 +247,8 @@ impl<R: RecordBackend> Store for RecordStore<R> {
         self.0.set_up_script()
     }
 
-    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
-        self.0.foresee_creation()
+    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
+        self.0.missing_setup()
     }
 
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
@@ -315,7 +315,7 @@ mod tests {
             level: LeaseId::new([number; 16]),
             mode: Mode::Exclusive,
             ttl: Some(Duration::from_secs(30)),
-            patience: WaitMode::SignOfLife(Duration::from_secs(24)),
+            wait_mode: WaitMode::SignOfLife(Duration::from_secs(24)),
             if_fence: None,
             proposal: None,
             min_hold: Duration::ZERO,

@@ -274,7 +274,7 @@ pub trait Store: Send + Sync {
     /// # Errors
     /// The [`StoreError`] with which that lock would fail.
     #[doc(hidden)]
-    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
+    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
 
@@ -359,7 +359,7 @@ pub struct Capabilities {
     /// Whether waiters get a key in the order of their requests.
     pub fifo: bool,
     /// Whether the leases of `dlock run` need a heartbeat. Otherwise the store itself notices when a holder dies.
-    pub beats: bool,
+    pub needs_heartbeat: bool,
     /// The shortest possible time to live of a lease.
     pub least_ttl: Duration,
 }

@@ -96,7 +96,7 @@ pub(in crate::store) trait Remote: Send + Sync + Sized {
     }
 
     /// Returns what the first lock would create, or the error with which it would fail to. Changes nothing.
-    fn foresee_creation(&self, _until: BootInstant) -> Result<Option<String>, Failure<Self>> {
+    fn missing_setup(&self, _until: BootInstant) -> Result<Option<String>, Failure<Self>> {
         Ok(None)
     }
 
@@ -182,7 +182,7 @@ impl<B: Operations> RecordBackend for B {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: B::LEAST_TTL }
+        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: B::LEAST_TTL }
     }
 
     fn transact<T>(
@@ -285,8 +285,8 @@ impl<B: Operations> RecordBackend for B {
         Remote::set_up_script(self)
     }
 
-    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
-        Remote::foresee_creation(self, self.until()).map_err(|failure| self.error(failure))
+    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
+        Remote::missing_setup(self, self.until()).map_err(|failure| self.error(failure))
     }
 
     fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {

@@ -132,7 +132,7 @@ mod tests {
     /// Opens a store, in which `level` then holds the key or waits for it.
     fn acquire(folder: &Path, level: LevelId) -> FileBackend {
         let backend = FileBackend::open(folder, true).expect("it is ours");
-        let request = AcquireRequest { patience: WaitMode::Attended, ..ask(level, None) };
+        let request = AcquireRequest { wait_mode: WaitMode::Attended, ..ask(level, None) };
         backend.transact(&key(), Some(level), None, |record, clock| record.acquire(clock, &request)).expect("it works");
         backend
     }

@@ -181,7 +181,7 @@ impl RecordBackend for FileBackend {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, beats: false, least_ttl: Duration::ZERO }
+        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: false, least_ttl: Duration::ZERO }
     }
 
     fn transact<T>(

@@ -315,7 +315,7 @@ pub(super) mod tests {
             level: lease,
             mode: Mode::Exclusive,
             ttl,
-            patience: WaitMode::None,
+            wait_mode: WaitMode::None,
             if_fence: None,
             proposal: None,
             min_hold: Duration::ZERO,

@@ -180,7 +180,7 @@ impl Remote for PostgresBackend {
         self.create_tables(until).map(|()| SetupOutcome::Ready)
     }
 
-    fn foresee_creation(&self, until: BootInstant) -> Result<Option<String>, RequestError> {
+    fn missing_setup(&self, until: BootInstant) -> Result<Option<String>, RequestError> {
         let is_missing = self.with_connection(until, |connection| self.would_create_tables(connection, until))?;
         Ok(is_missing.then(|| format!("table '{}'", self.address.table.prefix())))
     }

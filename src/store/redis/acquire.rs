@@ -36,7 +36,7 @@ impl RedisStore {
         within: Duration,
         conclude: impl Fn(&Reply, AcquireResult) -> Result<T, RequestError>,
     ) -> Result<T, StoreError> {
-        let waits = request.patience != WaitMode::None && self.router.has_failover();
+        let waits = request.wait_mode != WaitMode::None && self.router.has_failover();
         let (sent, limit) = (BootInstant::now(), *lock(&self.waiter_timeout));
         let reply = self.request_key(key, request, if waits { within.min(limit) } else { within });
         let heard = BootInstant::now();

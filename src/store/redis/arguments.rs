@@ -82,7 +82,7 @@ fn as_stored(value: Value) -> Value {
 
 /// Returns for how long an acquire request counts as a sign of life of the waiter.
 pub(super) fn sign_of_life_ttl(request: &AcquireRequest) -> Duration {
-    match request.patience {
+    match request.wait_mode {
         WaitMode::None => Duration::ZERO,
         // This store notices a dead waiter only by its silence.
         WaitMode::Attended => WAITER_TTL,

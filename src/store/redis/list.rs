@@ -93,7 +93,8 @@ impl RedisStore {
             by_owner.entry(owner).or_default().extend(*from..=*to);
         }
         let by_owner: Vec<_> = by_owner.into_iter().collect();
-        let listings = fan_out(&by_owner, |(owner, slots)| self.list_slots(owner, slots, scope, until));
+        let listings =
+            fan_out(&by_owner, |(owner, slots)| self.list_slots(owner, slots, scope, until)).map_err(RequestError::Io);
         for part in listings.map_err(|failure| self.store_error(failure))? {
             listing.keys.extend(part.keys);
             part.unseen.into_iter().for_each(|error| listing.miss(error));

@@ -1,7 +1,7 @@
 --!df flags=allow-undeclared-keys
 --
 -- What a ring node knows about its node list, and the steps that move it to another list. The server runs each step at
--- once. src/store/multi/ring/reconfigure.rs describes the order of the steps and the reasons for it.
+-- once. src/store/redis/ring/reconfigure.rs describes the order of the steps and the reasons for it.
 --
 -- KEYS   the node's hash; for 'adopt' also the record and the events of a key, and both indexes
 -- ARGV   the step, the name of the caller, and the arguments of the step

@@ -7,6 +7,7 @@
 mod acquire;
 mod address;
 mod arguments;
+mod clock_reading;
 mod cluster;
 mod connection;
 mod delete;
@@ -14,12 +15,15 @@ mod doctor;
 mod error;
 mod fan_out;
 mod id_copies;
+mod joint_observer;
 mod list;
 mod membership;
 mod names;
 mod pool;
+pub(super) mod quorum;
 mod reply;
 mod request;
+pub(super) mod ring;
 mod role;
 mod router;
 mod script;
@@ -284,7 +288,7 @@ impl Store for RedisStore {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: Duration::ZERO }
+        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO }
     }
 
     fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {

@@ -104,7 +104,7 @@ impl Router {
         });
         match answers {
             Ok(answers) => answers.into_iter().flatten().collect(),
-            Err(failure) => vec![(all, Err(failure))],
+            Err(error) => vec![(all, Err(RequestError::Io(error)))],
         }
     }
 

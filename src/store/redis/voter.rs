@@ -10,7 +10,7 @@ use super::request::Request;
 use super::{RedisStore, arguments, lock};
 use crate::model::{AcquireRequest, Key, LevelId, Record, Released};
 use crate::os::clock::BootInstant;
-use crate::store::multi::quorum::{NodeUptime, Origin, Vote, Voter};
+use crate::store::redis::quorum::{NodeUptime, Origin, Vote, Voter};
 use crate::store::{StoreError, WaitFor};
 
 impl Voter for RedisStore {

@@ -278,8 +278,8 @@ impl Store for RefreshingStore {
         self.store.set_up_script()
     }
 
-    fn foresee_creation(&self) -> Result<Option<String>, StoreError> {
-        self.request(|store| store.foresee_creation())
+    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
+        self.request(|store| store.missing_setup())
     }
 
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {

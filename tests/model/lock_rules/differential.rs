@@ -89,8 +89,8 @@ impl Tickets {
 fn with_time_limits(step: Step) -> Step {
     let limit = |mut params: RequestParams| {
         params.ttl.get_or_insert(Duration::from_secs(2));
-        if params.patience == WaitMode::Attended {
-            params.patience = WaitMode::SignOfLife(WAITER_TTL);
+        if params.wait_mode == WaitMode::Attended {
+            params.wait_mode = WaitMode::SignOfLife(WAITER_TTL);
         }
         params
     };

@@ -29,7 +29,7 @@ fn slot(size: u32) -> Mode {
 /// Returns a request for an exclusive lease of [`TTL`] that queues if the key is busy.
 fn exclusive(number: u16) -> AcquireRequest {
     AcquireRequest {
-        patience: WaitMode::SignOfLife(Duration::from_secs(15)),
+        wait_mode: WaitMode::SignOfLife(Duration::from_secs(15)),
         max_reentry: 16,
         ..ask::ask(lease(number), TTL)
     }
@@ -82,7 +82,7 @@ fn shared_leases_expire_independently() {
 #[test]
 fn late_releases_of_expired_leases_do_not_change_the_slot_count() {
     let (mut world, mut record) = start();
-    let request = |number| AcquireRequest { mode: slot(3), patience: WaitMode::None, ..exclusive(number) };
+    let request = |number| AcquireRequest { mode: slot(3), wait_mode: WaitMode::None, ..exclusive(number) };
     for round in 0..50 {
         for number in 1..=3 {
             granted(&record.acquire(&world, &request(round * 10 + number)));
@@ -122,7 +122,7 @@ fn a_late_release_does_not_free_the_key_of_the_next_holder() {
 fn a_waiter_with_a_short_time_to_live_keeps_its_place_by_asking_again() {
     let (mut world, mut record) = start();
     granted(&record.acquire(&world, &AcquireRequest { ttl: Some(TTL * 100), ..exclusive(1) }));
-    let short = AcquireRequest { patience: WaitMode::SignOfLife(Duration::from_millis(700)), ..exclusive(2) };
+    let short = AcquireRequest { wait_mode: WaitMode::SignOfLife(Duration::from_millis(700)), ..exclusive(2) };
     for _ in 0..100 {
         assert_eq!(record.acquire(&world, &short), AcquireResult::Queued(0));
         assert_eq!(record.acquire(&world, &exclusive(3)), AcquireResult::Queued(1));

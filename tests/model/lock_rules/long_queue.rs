@@ -142,7 +142,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
             if self.arrivals.is_multiple_of(3) { Mode::Slots(std::num::NonZero::<u32>::MIN) } else { Mode::Exclusive };
         let request = AcquireRequest {
             mode,
-            patience: WaitMode::SignOfLife(WAITER_TTL),
+            wait_mode: WaitMode::SignOfLife(WAITER_TTL),
             info: terms.add_to(OwnerInfo { note: Some(format!("\"{}\" é", self.arrivals)), ..OwnerInfo::default() }),
             ..ask::ask(level, Duration::from_secs(60))
         };

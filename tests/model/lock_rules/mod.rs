@@ -29,7 +29,7 @@ const PROCESSES: usize = 5;
 pub(crate) struct RequestParams {
     mode: Mode,
     pub(crate) ttl: Option<Duration>,
-    pub(crate) patience: WaitMode,
+    pub(crate) wait_mode: WaitMode,
     if_fence: Option<Expected>,
     min_hold: Duration,
     max_reentry: u32,
@@ -39,9 +39,9 @@ pub(crate) struct RequestParams {
 
 impl Default for RequestParams {
     fn default() -> Self {
-        let (mode, patience, min_hold) = (Mode::Exclusive, WaitMode::None, Duration::ZERO);
+        let (mode, wait_mode, min_hold) = (Mode::Exclusive, WaitMode::None, Duration::ZERO);
         let terms = Terms::default();
-        Self { mode, ttl: None, patience, if_fence: None, min_hold, max_reentry: 0, attended: false, terms }
+        Self { mode, ttl: None, wait_mode, if_fence: None, min_hold, max_reentry: 0, attended: false, terms }
     }
 }
 
@@ -124,7 +124,7 @@ impl Simulation {
             Step::Acquire(process, params) => {
                 let known = self.requests[*process].first();
                 let request = match known.filter(|request| self.record.standing(request.level) != LevelState::Gone) {
-                    Some(request) => AcquireRequest { patience: params.patience, ..request.clone() },
+                    Some(request) => AcquireRequest { wait_mode: params.wait_mode, ..request.clone() },
                     None => self.new_lease(*process, params),
                 };
                 Some(self.world.acquire(&mut self.record, &request))
@@ -217,14 +217,14 @@ impl Simulation {
             Expected::Current => self.record.clone().seen(&self.world).fence,
             Expected::Stale => Fence(1),
         });
-        let &RequestParams { mode, ttl, patience, min_hold, max_reentry, attended, .. } = params;
+        let &RequestParams { mode, ttl, wait_mode, min_hold, max_reentry, attended, .. } = params;
         let info = params.terms.add_to(OwnerInfo::default());
         let request = AcquireRequest {
             lease,
             level,
             mode,
             ttl,
-            patience,
+            wait_mode,
             if_fence,
             proposal: None,
             min_hold,
@@ -311,7 +311,7 @@ fn ttl() -> impl Strategy<Value = Duration> {
 }
 
 fn params() -> impl Strategy<Value = RequestParams> {
-    let patience = prop_oneof![
+    let wait_mode = prop_oneof![
         Just(WaitMode::None),
         Just(WaitMode::Attended),
         Just(WaitMode::SignOfLife(Duration::from_millis(700))),
@@ -319,11 +319,11 @@ fn params() -> impl Strategy<Value = RequestParams> {
     ];
     let if_fence = prop_oneof![8 => Just(None), 2 => Just(Some(Expected::Current)), 1 => Just(Some(Expected::Stale))];
     let min_hold = prop_oneof![4 => Just(0), 1 => Just(1), 1 => Just(3)].prop_map(Duration::from_secs);
-    (mode(), proptest::option::of(ttl()), patience, if_fence, min_hold, 0u32..4, any::<bool>()).prop_map(
-        |(mode, ttl, patience, if_fence, min_hold, max_reentry, attended)| RequestParams {
+    (mode(), proptest::option::of(ttl()), wait_mode, if_fence, min_hold, 0u32..4, any::<bool>()).prop_map(
+        |(mode, ttl, wait_mode, if_fence, min_hold, max_reentry, attended)| RequestParams {
             mode,
             ttl,
-            patience,
+            wait_mode,
             if_fence,
             min_hold,
             max_reentry,

@@ -187,7 +187,7 @@ fn a_compatible_request_is_granted_at_once(t: &Transition) -> bool {
     }
     let ahead = t.current.queue.iter().position(|w| w.lease == request.lease).unwrap_or(t.current.queue.len());
     let fits = are_compatible(modes(&t.current.holders, &t.current.queue[..ahead]).chain([request.mode]));
-    let waits = request.patience != WaitMode::None;
+    let waits = request.wait_mode != WaitMode::None;
     match result {
         AcquireResult::Granted(_) => fits,
         AcquireResult::Queued(place) => !fits && waits && *place == ahead,
@@ -218,7 +218,7 @@ fn a_waiter_keeps_its_ticket_and_arrival_time(t: &Transition) -> bool {
     let waits = t.after.queue.iter().all(|is| {
         let until = match &t.operation {
             Operation::Acquire(request, AcquireResult::Queued(_)) if request.lease == is.lease => {
-                match request.patience {
+                match request.wait_mode {
                     WaitMode::SignOfLife(ttl) => Some(t.now().after(ttl)),
                     WaitMode::None | WaitMode::Attended => None,
                 }

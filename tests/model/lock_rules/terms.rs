@@ -128,7 +128,7 @@ pub(crate) fn step() -> BoxedStrategy<Step> {
     // A run with `--or` requests a key without waiting for it.
     let of_pool = params().prop_map(|params| {
         let terms = Terms { sequence: None, is_for_owner: false, first: false, replace: false, ..params.terms };
-        RequestParams { patience: WaitMode::None, if_fence: None, attended: true, terms, ..params }
+        RequestParams { wait_mode: WaitMode::None, if_fence: None, attended: true, terms, ..params }
     });
     let new = prop_oneof![3 => params().boxed(), 2 => of_keeper.boxed(), 1 => of_pool.boxed()];
     let nested = (any::<Index>(), proptest::option::weighted(0.9, any::<Index>()), super::params());
@@ -408,7 +408,7 @@ fn a_new_request_stops_exactly_the_holders_that_it_replaces(t: &Transition) -> b
     let Some((request, terms, result)) = request(t) else { return true };
     let is_admitted = matches!(result, AcquireResult::Granted(_) | AcquireResult::Queued(_));
     let is_passing = terms.ignore_pause || !is_paused(&t.current);
-    let may_wait = request.patience != WaitMode::None && request.if_fence.is_none();
+    let may_wait = request.wait_mode != WaitMode::None && request.if_fence.is_none();
     let replaces = terms.replace && request.level == request.lease && is_admitted && is_passing && may_wait;
     let is_new = t.current.standing(request.lease) == LevelState::Gone;
     leases(&t.current).filter(|was| !was.revoked).all(|was| {
@@ -583,7 +583,7 @@ fn a_build_number_stays_if_a_step_with_it_is_taken_back_beside_a_grant() {
 fn a_step_during_a_pause_supersedes_an_older_build_that_passes_the_pause() {
     let [acquire, enter] = entering(Mode::Exclusive, 2);
     let terms = Terms { sequence: Some(1), ignore_pause: true, ..Terms::default() };
-    let older = Step::Acquire(1, RequestParams { terms, patience: WaitMode::Attended, ..RequestParams::default() });
+    let older = Step::Acquire(1, RequestParams { terms, wait_mode: WaitMode::Attended, ..RequestParams::default() });
     let steps = [acquire, Step::Pause(0, Duration::from_secs(1), None), older, enter];
     assert_eq!(check(&steps[..3]).expect("the build waits").record.queue.len(), 1);
     assert_eq!(check(&steps).expect("the run enters").record.queue.len(), 0);

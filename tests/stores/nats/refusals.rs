@@ -80,7 +80,7 @@ fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
     let mut holder = Some(store.hold("k"));
     let minute = Duration::from_secs(60);
     let backend = NatsBackend::new(&NatsAddress::parse(store.url(), "/".as_ref()).expect("a URL"), true, minute);
-    let request = AcquireRequest { patience: WaitMode::SignOfLife(minute), ..ask(LeaseId::new([7; 16]), minute) };
+    let request = AcquireRequest { wait_mode: WaitMode::SignOfLife(minute), ..ask(LeaseId::new([7; 16]), minute) };
     let result = backend.transact(&Key::parse("k").expect("a key"), Some(request.level), None, |record, clock| {
         // The holder leaves between the read and the write.
         if let Some(holder) = holder.take() {

@@ -96,7 +96,7 @@ fn dlock_supports_unix_sockets() {
 /// This includes what `dlock run` does only after 16 s of waiting.
 fn use_all_operations(store: &RedisStore, key: &Key) -> Result<(), StoreError> {
     let lease = |number| LeaseId::new([number; 16]);
-    let ask = |number, patience| AcquireRequest { patience, ..ask::ask(lease(number), WITHIN) };
+    let ask = |number, wait_mode| AcquireRequest { wait_mode, ..ask::ask(lease(number), WITHIN) };
     let (holder, waiter, impatient) =
         (ask(1, WaitMode::None), ask(2, WaitMode::SignOfLife(SIGN_OF_LIFE_TTL)), ask(3, WaitMode::None));
     assert!(matches!(store.acquire(key, &holder, WITHIN)?, AcquireResult::Granted(_)));

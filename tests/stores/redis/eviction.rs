@@ -162,9 +162,9 @@ fn the_next_run_of_any_key_gives_the_data_of_dead_holders_and_waiters_a_ttl() {
         let start = Timestamp::from_micros(1_700_000_000_000_000);
         let key = |name: &str| Key::parse(name).expect("a key");
         let mut number = 0;
-        let mut acquire = |name: &str, ttl: u64, patience| {
+        let mut acquire = |name: &str, ttl: u64, wait_mode| {
             number += 1;
-            let ask = AcquireRequest { patience, ..ask::ask(LeaseId::new([number; 16]), Duration::from_secs(ttl)) };
+            let ask = AcquireRequest { wait_mode, ..ask::ask(LeaseId::new([number; 16]), Duration::from_secs(ttl)) };
             store.acquire(&key(name), &ask, WITHIN).expect("the server answers")
         };
         let dead = ["dead", "a b", "{é}%\u{1d55c}", "dlock"];

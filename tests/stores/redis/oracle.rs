@@ -105,7 +105,7 @@ fn votes_agree(sequences: &impl Strategy<Value = (Vec<Terms>, Vec<Poll>)>, cases
                         if *again && *min_hold { one_of_the_past(100 + usize::from(*who)).lease } else { lease(*who) };
                     let ask = AcquireRequest {
                         level: inner,
-                        patience: if *waits { WaitMode::SignOfLife(WAITER_TTL) } else { WaitMode::None },
+                        wait_mode: if *waits { WaitMode::SignOfLife(WAITER_TTL) } else { WaitMode::None },
                         proposal: Some(Proposal {
                             fence: Fence(now.micros().saturating_add_signed(*off)),
                             again: *again,
@@ -216,7 +216,7 @@ fn lua_and_model_agree_on_months_with_a_clock_that_jumps_and_uncounted_leases() 
         let mut record = Record::new(key.clone());
         let mut now = Timestamp::from_micros(1_700_000_000_000_000);
         for (number, (jump, exit, is_uncounted)) in runs.into_iter().enumerate() {
-            let request = AcquireRequest { patience: WaitMode::None, ..one_of_the_past(number) };
+            let request = AcquireRequest { wait_mode: WaitMode::None, ..one_of_the_past(number) };
             now = now.moved(jump);
             store.set_clock(Some(now));
             record.acquire(&now, &request);

@@ -1,4 +1,4 @@
-//! Foresees whether a run would get its keys.
+//! Predicts whether a run would get its keys.
 
 use std::time::Duration;
 
@@ -67,10 +67,10 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
     let options = requests.options_for(&record.key);
     let request = requests.request(&options)?;
     let job_option = plan.job_option().filter(|_| record.key == plan.options.request.key);
-    let decision = match record.foresee(&request) {
+    let decision = match record.dry_run(&request) {
         // A run enters the lease of its owner as soon as no other run is inside.
         Decision::Obstructed(Obstacle::Owned(holder)) if job_option.is_none() => {
-            record.foresee(&AcquireRequest { lease: holder.lease, max_reentry: 1, ..request.clone() })
+            record.dry_run(&AcquireRequest { lease: holder.lease, max_reentry: 1, ..request.clone() })
         }
         Decision::Obstructed(Obstacle::Ended) => Decision::Refused(Refusal::Lost),
         decision => decision,

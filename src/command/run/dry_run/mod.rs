@@ -67,7 +67,7 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
     plan.find_job(Some(main))?;
     let outlook = keys::outlook(plan, store, &records)?;
     let verdict = ask_job(plan, store, main, &outlook)?.unwrap_or_else(|| outlook.describe(plan));
-    Ok(match retry(&plan.settings, store, || store.foresee_creation())? {
+    Ok(match retry(&plan.settings, store, || store.missing_setup())? {
         Some(missing) => format!("{verdict}; there is no {missing} yet, and dlock may create it"),
         None => verdict,
     })

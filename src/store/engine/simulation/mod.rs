@@ -92,7 +92,7 @@ fn request(lease: LeaseId, ttl: Duration, wait: Option<Duration>) -> AcquireRequ
         level: lease,
         mode: Mode::Exclusive,
         ttl: Some(ttl),
-        patience: if wait == Some(Duration::ZERO) { WaitMode::None } else { WaitMode::SignOfLife(WAITER_TTL) },
+        wait_mode: if wait == Some(Duration::ZERO) { WaitMode::None } else { WaitMode::SignOfLife(WAITER_TTL) },
         if_fence: None,
         proposal: None,
         min_hold: Duration::ZERO,

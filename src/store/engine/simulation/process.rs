@@ -41,18 +41,18 @@ impl Process {
         loop {
             sleep(up_to(Duration::from_secs(8)));
             let is_last = BootInstant::now() >= FAULTS_END;
-            let patience = pick(&[Some(Duration::ZERO), Some(up_to(Duration::from_secs(10))), None, None]);
-            if self.run_once(patience.filter(|_| !is_last)).is_ok() && is_last || is_over() {
+            let wait = pick(&[Some(Duration::ZERO), Some(up_to(Duration::from_secs(10))), None, None]);
+            if self.run_once(wait.filter(|_| !is_last)).is_ok() && is_last || is_over() {
                 return;
             }
         }
     }
 
-    fn run_once(&self, patience: Option<Duration>) -> Result<(), Ended> {
+    fn run_once(&self, wait: Option<Duration>) -> Result<(), Ended> {
         let lease = new_id();
         let modes = [Mode::Exclusive, Mode::Exclusive, Mode::Shared, Mode::Slots(NonZeroU32::MIN.saturating_add(1))];
-        let mut request = AcquireRequest { mode: pick(&modes), ..request(lease, TTL, patience) };
-        let until = patience.map(|patience| BootInstant::now().after(patience));
+        let mut request = AcquireRequest { mode: pick(&modes), ..request(lease, TTL, wait) };
+        let until = wait.map(|wait| BootInstant::now().after(wait));
         if self.workload.has_terms() {
             let mut details = Details::default();
             if below(2) == 0 {
@@ -79,7 +79,7 @@ impl Process {
 
     /// Reads both keys and requests one that looks free, until it has got one: `dlock run --or`.
     fn use_pool(&self, request: &AcquireRequest, terms: Terms, until: Option<BootInstant>) -> Result<(), Ended> {
-        let mut request = AcquireRequest { patience: WaitMode::None, attended: true, ..request.clone() };
+        let mut request = AcquireRequest { wait_mode: WaitMode::None, attended: true, ..request.clone() };
         let terms = Terms { owner: terms.owner, ignore_pause: terms.ignore_pause, ..Terms::default() };
         request.info = request.info.with_details(&Details { terms: terms.clone(), ..Details::default() });
         loop {

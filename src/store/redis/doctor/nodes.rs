@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use super::clock_reading::ClockReading;
-use super::fan_out::fan_out;
 use crate::codes::FindingId;
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
+use crate::store::redis::clock_reading::ClockReading;
+use crate::store::redis::fan_out::fan_out;
 use crate::store::{ErrorKind, Store, StoreError};
 
 /// Examines all stores in parallel. `impact` says what it means for locks if one of them does not answer.

@@ -252,7 +252,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{AcquireResult, Fence, Grant, Origin, Refusal, Tally, Vote, VoteDecision};
-    use crate::store::multi::quorum::NodeUptime;
+    use crate::store::redis::quorum::NodeUptime;
     use crate::store::{ErrorKind, StoreError};
 
     const TTL: Duration = Duration::from_secs(30);

@@ -19,9 +19,8 @@ use std::time::Duration;
 use self::hash_ring::HashRing;
 pub use self::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
 use self::reconfigure::{Claim, Reconfiguration, ReconfigureOutcome};
-use super::doctor;
-use super::fan_out::fan_out;
-use super::observer::Observers;
+use super::doctor::nodes;
+use super::joint_observer::Observers;
 use crate::codes::log_info;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
@@ -29,6 +28,7 @@ use crate::model::{
 };
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
+use crate::store::redis::fan_out::fan_out;
 use crate::store::{
     Address, Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store,
     StoreError, StoreUrl, WaitFor, examination,
@@ -234,7 +234,8 @@ impl Store for Ring {
     }
 
     fn capabilities(&self) -> Capabilities {
-        let none = Capabilities { shared: true, slots: true, fifo: true, beats: true, least_ttl: Duration::ZERO };
+        let none =
+            Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO };
         self.nodes.first().map_or(none, |node| node.capabilities())
     }
 
@@ -378,7 +379,7 @@ impl Store for Ring {
 
     fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &**node as &dyn Store).collect();
-        let mut found = doctor::examine(&stores, silence, NODE_DOWN)?;
+        let mut found = nodes::examine(&stores, silence, NODE_DOWN)?;
         for reply in self.ask_all(|node| Ok::<_, StoreError>((node.describe(), node.step(Step::Look)?.roll)))? {
             // The findings have the nodes that do not answer already.
             let Ok((name, membership)) = reply else { continue };

@@ -170,7 +170,7 @@ mod tests {
             level: lease,
             mode: Mode::Exclusive,
             ttl: Some(Duration::from_secs(30)),
-            patience: WaitMode::None,
+            wait_mode: WaitMode::None,
             if_fence: None,
             proposal: None,
             min_hold: Duration::from_secs(3600),

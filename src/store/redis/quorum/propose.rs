@@ -223,7 +223,7 @@ impl Quorum {
         // offer it to others.
         let queued = tally.votes.iter().filter(|(_, vote)| matches!(vote.answer, AcquireResult::Queued(_)));
         let proposal = Some(Proposal { fence: grant.fence, again: true });
-        let ask = AcquireRequest { proposal, patience: WaitMode::None, if_fence: None, ..ask.clone() };
+        let ask = AcquireRequest { proposal, wait_mode: WaitMode::None, if_fence: None, ..ask.clone() };
         let until = BootInstant::now().after(ask.ttl.unwrap_or_default() / 4);
         self.ask_for_votes(key, &ask, queued.map(|(index, _)| *index), until);
         for (index, life) in tally.new_founders() {
@@ -275,7 +275,7 @@ impl Quorum {
             level,
             mode: hold.mode,
             ttl: Some(ttl),
-            patience: WaitMode::None,
+            wait_mode: WaitMode::None,
             if_fence: None,
             proposal: Some(Proposal { fence: hold.fence, again: true }),
             min_hold: hold.hold_until.map_or(Duration::ZERO, |until| until.since(self.now())),

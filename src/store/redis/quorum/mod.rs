@@ -26,8 +26,8 @@ use self::node::{Node, Round, timeout_errors};
 use self::tally::majority;
 pub use self::voter::{NodeUptime, Origin, Vote, Voter};
 
-use super::doctor;
-use super::observer::Observers;
+use super::doctor::nodes;
+use super::joint_observer::Observers;
 use crate::model::{
     AcquireRequest, AcquireResult, CommandExit, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
     Refusal, RefusedRun, Released, Renewed, Schedule, SkipReason, Terms, Timestamp, Unlocked,
@@ -228,7 +228,7 @@ impl Store for Quorum {
     }
 
     fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: false, slots: false, fifo: false, beats: true, least_ttl: Duration::ZERO }
+        Capabilities { shared: false, slots: false, fifo: false, needs_heartbeat: true, least_ttl: Duration::ZERO }
     }
 
     fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
@@ -379,7 +379,7 @@ impl Store for Quorum {
         let impact = "the quorum tolerates fewer further failures: if most of the nodes are down, dlock cannot acquire \
                       locks, and holders lose their locks";
         let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &*node.store as &dyn Store).collect();
-        doctor::examine(&stores, silence, impact)
+        nodes::examine(&stores, silence, impact)
     }
 
     fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
