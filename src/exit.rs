@@ -1,8 +1,11 @@
 //! Defines the exit codes of dlock.
 
+use std::panic::{self, AssertUnwindSafe};
 use std::{fmt, io};
 
 use crate::codes::MessageCode;
+use crate::events::event_loop::EventLoop;
+use crate::os::signal::PendingSignal;
 use crate::os::sys;
 
 /// The exit codes of dlock itself.
@@ -166,9 +169,31 @@ impl ExitError {
     }
 }
 
+/// Prints an error, and returns its exit status.
+pub(crate) fn report_error(error: &ExitError) -> ExitStatus {
+    log::error!(code = MessageCode::from(error.code); "{:#}", error.error);
+    error.code.into()
+}
+
+/// Runs `work` and turns a panic into exit code 70.
+///
+/// Unwinding stops a running command. The kernel releases the file locks.
+pub(crate) fn catch_bugs(work: impl FnOnce() -> ExitStatus) -> ExitStatus {
+    panic::catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Code::Bug.into())
+}
+
+/// Starts to receive signals. Returns the loop that waits for them, and the pending signal that ends dlock, if any.
+pub(crate) fn listen_to_signals() -> Result<(EventLoop, PendingSignal), ExitError> {
+    let listening = EventLoop::new().and_then(|mut events| {
+        let signals = events.listen_to_signals()?;
+        Ok((events, signals))
+    });
+    listening.map_err(|error| ExitError::os("cannot listen to signals", &error))
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Code, TABLE};
+    use super::{Code, ExitError, ExitStatus, TABLE, catch_bugs};
 
     #[test]
     fn the_table_lists_every_code_once() {
@@ -177,5 +202,18 @@ mod tests {
             assert_eq!(rows.count(), 1, "{code:?}");
         }
         assert_eq!(TABLE.len(), Code::ALL.len() + 2);
+    }
+
+    #[test]
+    fn a_bug_ends_dlock_with_70() {
+        assert_eq!(catch_bugs(|| panic!("a bug made for this test")), ExitStatus::Code(70));
+        assert_eq!(catch_bugs(|| ExitStatus::Code(7)), ExitStatus::Code(7));
+    }
+
+    #[test]
+    fn a_refusal_of_the_operating_system_ends_dlock_with_71_and_its_cause_comes_last() {
+        let error = ExitError::os("cannot fork", &std::io::Error::from_raw_os_error(11));
+        assert_eq!(error.code.number(), 71);
+        assert_eq!(format!("{:#}", error.error), "cannot fork: try again");
     }
 }

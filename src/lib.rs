@@ -15,11 +15,15 @@
 //! | [`store`] | stores leases: in files, NFS, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
 //! | [`holder`] | waits for a lease, renews it and releases it | `store`, `model`, foundations |
 //! | [`child`] | runs the command and stops it with all its descendants | foundations |
-//! | [`exit`] | defines the exit codes | foundations |
-//! | [`output`] | prints messages, tables and live lines | foundations |
+//! | [`exit`] | defines the exit codes, and the errors that end dlock | foundations |
+//! | [`output`] | prints messages, tables and live lines | `exit` |
 //! | [`cli`] | defines and parses the arguments | `exit` |
 //! | [`config`] | resolves arguments, variables and config files into settings | all above but `crontab` |
 //! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `crontab`, `output` and `cli` |
+//! | `connect` | opens the configured store, and checks its id | `config`, `exit`, `holder`, `store`, `model` |
+//! | `view` | selects keys, and shows them as tables, JSON, HTML and metrics | all above but `crontab`, `child` and `keeper` |
+//! | `run` | the steps of a run, and what other verbs share with it to acquire a lease | all above but `crontab` |
+//! | `scheduler` | the loop of `dlock cron`, its child processes, and the checks of a crontab | all above but `keeper` |
 //! | [`command`] | implements the subcommands, one file or folder for each | all above |
 
 #![cfg_attr(
@@ -47,6 +51,7 @@ pub mod cli;
 mod codes;
 pub mod command;
 pub mod config;
+mod connect;
 mod crontab;
 #[cfg(test)]
 mod damaged_input;
@@ -58,6 +63,9 @@ mod keeper;
 pub mod model;
 pub mod os;
 pub mod output;
+mod run;
+mod scheduler;
 pub mod secret;
 pub mod store;
 mod url_scheme;
+mod view;

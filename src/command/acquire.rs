@@ -12,30 +12,30 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
-use super::lease::outlived_run::Fate;
-use super::lease::own_script::OwnScript;
-use super::lease::{acquire, enclosing_run, obstacle, replace};
-use super::view::json::{SCHEMA, millis, rfc3339};
-use super::{slips, store_id};
 use crate::cli::args;
 use crate::config::settings::Settings;
 use crate::config::{self, EnclosingLeases, RequestOptions};
+use crate::connect;
 use crate::events::event_loop::EventLoop;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{self, Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
 use crate::keeper::{Forked, Keeper, kept};
 use crate::model::{AcquireRequest, Key, Refusal};
 use crate::os::clock::BootInstant;
-use crate::os::forced_exit;
-use crate::os::sys;
+use crate::os::{forced_exit, sys};
 use crate::output;
+use crate::run::lease::outlived_run::Fate;
+use crate::run::lease::own_script::OwnScript;
+use crate::run::lease::{acquire, enclosing_run, obstacle, replace};
+use crate::run::lints;
 use crate::store::{OpenMode, Store};
+use crate::view::json::{SCHEMA, millis, rfc3339};
 
 /// Acquires a lease for the calling process and prints its id.
 pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let settings = &Settings::from_args(global)?;
-    let unreported = slips::show(config::slips::of_line(global, settings), false);
+    let unreported = lints::show(config::slips::of_line(global, settings), false);
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
@@ -48,13 +48,13 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         None => None,
     };
     forced_exit::arm();
-    let (mut events, signals) = super::listen_to_signals()?;
+    let (mut events, signals) = exit::listen_to_signals()?;
     let mut limit = WaitLimit::new(options.limits, BootInstant::now());
-    let store = match store_id::open_to_wait(settings, OpenMode::Lock, Some(&options.key), &mut limit, &mut events)? {
+    let store = match connect::open_to_wait(settings, OpenMode::Lock, Some(&options.key), &mut limit, &mut events)? {
         ControlFlow::Continue(store) => store,
         ControlFlow::Break(signal) => return Ok(end_by(signal, keeper, &options)),
     };
-    if let ControlFlow::Break(signal) = slips::show_once(unreported, &options.key, &store, &mut limit, &mut events)? {
+    if let ControlFlow::Break(signal) = lints::show_once(unreported, &options.key, &store, &mut limit, &mut events)? {
         return Ok(end_by(signal, keeper, &options));
     }
     acquire::check_mode(&options, &*store)?;
@@ -103,7 +103,7 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
     // The store may have lost its data during the wait.
     if is_new
         && limit.has_waited()
-        && let Err(error) = store_id::check(settings, &*store, Some(&options.key))
+        && let Err(error) = connect::check_id(settings, &*store, Some(&options.key))
     {
         acquire::release(lease);
         return Err(error.into());

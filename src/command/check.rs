@@ -1,12 +1,14 @@
 //! `dlock check`: prints for how long a lease is still valid.
 
-use super::lease::script_lease;
 use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config::LeaseName;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::os::clock::{BootInstant, Deadline};
+use crate::output;
+use crate::run::lease::script_lease;
 use crate::store::{OpenMode, OwnLevel};
 
 /// The output for a lease that does not expire.
@@ -19,9 +21,9 @@ pub(super) fn check(check: &args::LeaseArgs, settings: &Settings) -> Result<Exit
     let name = LeaseName::read(check)?;
     let key = &name.key;
     let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = connect::open(settings, OpenMode::Look)?;
     let mut sent = BootInstant::now();
-    let record = super::retry(settings, &*store, || {
+    let record = connect::retry(settings, &*store, || {
         sent = BootInstant::now();
         store.inspect_head(key)
     })?;
@@ -44,7 +46,7 @@ pub(super) fn check(check: &args::LeaseArgs, settings: &Settings) -> Result<Exit
     };
     match left {
         Some(left) if left.is_zero() => Ok(script_lease::report_lost(&name)),
-        Some(left) => super::print(&format!("{}\n", left.as_secs())).map(|()| ExitStatus::OK),
-        None => super::print(&format!("{NO_EXPIRY}\n")).map(|()| ExitStatus::OK),
+        Some(left) => output::print(&format!("{}\n", left.as_secs())).map(|()| ExitStatus::OK),
+        None => output::print(&format!("{NO_EXPIRY}\n")).map(|()| ExitStatus::OK),
     }
 }

@@ -4,20 +4,21 @@
 
 use std::io::{self, IsTerminal};
 
-use super::view::key_filter::{KeyFilter, ReadResult};
-use super::view::many_keys::change_each;
-use super::view::scan::Reader;
-use super::view::{job_state, messages, paused_keys};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::JobState;
 use crate::model::{JobNote, Key, OwnerInfo, Record, matches};
 use crate::output::{self, Level};
 use crate::store::{OpenMode, Reach, Store, StoreError};
+use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::many_keys::change_each;
+use crate::view::scan::Reader;
+use crate::view::{job_state, messages, paused_keys};
 
 /// The exit status if a name or a pattern has nothing to dismiss.
 const NOTHING: ExitStatus = ExitStatus::Code(1);
@@ -37,7 +38,7 @@ pub(super) fn dismiss(args: &args::Dismiss, settings: &Settings) -> Result<ExitS
     if !args.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to dismiss without confirmation"));
     }
-    let store = &*super::open(settings, OpenMode::Look)?;
+    let store = &*connect::open(settings, OpenMode::Look)?;
     let by = config::operator(args.note.clone());
     let select = |record: Record| {
         record.schedule.as_ref()?;

@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::ops::Range;
 
-use super::view::job_state::CATCH_UP;
-use super::view::messages;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Forgotten, Holder, Key, Record, Timestamp};
 use crate::output::{self, Level};
 use crate::store::{OpenMode, Store, StoreError};
+use crate::view::job_state::CATCH_UP;
+use crate::view::messages;
 
 /// Why a key is not forgotten. With several keys, the greatest value decides the exit status.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +39,7 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
     if !forget.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to forget without confirmation"));
     }
-    let store = &*super::open(settings, OpenMode::Look)?;
+    let store = &*connect::open(settings, OpenMode::Look)?;
     let mut forgetting = Forgetting { settings, store, obstacle: None };
     if !forget.yes {
         let mut free = Vec::new();
@@ -78,7 +79,8 @@ impl Forgetting<'_> {
     /// Returns the record of a free key that has a past. Tells the user of any other key, and returns `None`.
     fn read(&mut self, key: &Key) -> Result<Option<Record>, StoreError> {
         let Self { settings, store, .. } = *self;
-        let record = super::retry(settings, store, || store.inspect(key))?.unwrap_or_else(|| Record::new(key.clone()));
+        let record =
+            connect::retry(settings, store, || store.inspect(key))?.unwrap_or_else(|| Record::new(key.clone()));
         let leases: Vec<Holder> = record.holders.iter().filter(|holder| holder.pause.is_none()).cloned().collect();
         if !leases.is_empty() {
             let taken = messages::taken(key, &leases, 0, store.now());
@@ -101,7 +103,7 @@ impl Forgetting<'_> {
         let Self { settings, store, .. } = *self;
         let key = &record.key;
         let state = Forgotten { fence: record.fence, at: store.now() };
-        if super::retry(settings, store, || store.forget(key, state))? {
+        if connect::retry(settings, store, || store.forget(key, state))? {
             messages::report(MessageCode::Forgotten, &format!("'{key}' is forgotten"));
         } else {
             log_error!(Busy, "'{key}' was acquired just now; only a free key can be forgotten: try again");

@@ -1,23 +1,24 @@
 //! `dlock overdue`: lists the jobs that have not succeeded for a scheduled time.
 
-use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 
 use serde_json::{Value, json};
 
-use super::view::job_state::{self, CATCH_UP, LastAttempt};
-use super::view::json::{SCHEMA, millis, schedule_json};
-use super::view::key_filter::{KeyFilter, ReadResult};
-use super::view::scan::Reader;
-use super::view::{default_store, messages, paused_keys};
+use super::default_store;
 use crate::cli::args;
 use crate::codes::{log_error, log_warn};
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
-use crate::model::{Key, Record, matches};
+use crate::model::{Record, matches};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
 use crate::store::{OpenMode, Reach};
+use crate::view::job_state::{self, CATCH_UP, LastAttempt};
+use crate::view::json::{SCHEMA, millis, schedule_json};
+use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::scan::Reader;
+use crate::view::{messages, paused_keys};
 
 /// The columns of the table, which has a row for each job.
 const COLUMNS: [Column; 7] = [
@@ -47,7 +48,7 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     let grace = job_state::grace(overdue.grace.as_deref())?;
     let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
     default_store::demand_key(settings, &patterns, "job", |record| record.schedule.is_some())?;
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = connect::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
     let if_job = |record: Record| record.schedule.is_some().then_some(record);
     let ReadResult { records: jobs, gaps } = filter.fold(Reader::new(settings, &*store), Reach::Jobs, if_job)?;
@@ -73,9 +74,9 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     if overdue.json {
         let jobs: Vec<Value> = late.iter().copied().map(job_json).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
-        super::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+        output::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
     } else if !late.is_empty() {
-        super::print(&table(&late).render(Terminal::of(Stream::Stdout)))?;
+        output::print(&table(&late).render(Terminal::of(Stream::Stdout)))?;
         if io::stderr().is_terminal() {
             log_warn!(Advice, "to run a job now so that it counts, {CATCH_UP}");
         }
@@ -87,18 +88,6 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
         log_error!(UnreadableRecord, "jobs may be missing here, because records cannot be read; run 'dlock doctor'");
     }
     Ok(if is_alarm { ExitStatus::Code(1) } else { unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()) })
-}
-
-/// Returns the line that names the overdue jobs at the end of `dlock status`. It is empty if there is none.
-pub(super) fn overdue_line(late: &BTreeSet<Key>, terminal: Terminal) -> String {
-    const HINT: &str = "; see 'dlock overdue'";
-    let late: Vec<&str> = late.iter().map(Key::as_str).collect();
-    let jobs = match late[..] {
-        [] => return String::new(),
-        [key] => format!("1 job is overdue: {key}"),
-        _ => format!("{} jobs are overdue: {}", late.len(), late.join(", ")),
-    };
-    format!("{}{HINT}\n", output::truncate(&output::escape(&jobs), terminal.room().saturating_sub(HINT.len())))
 }
 
 fn job_json(job: JobState) -> Value {

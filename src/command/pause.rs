@@ -5,20 +5,22 @@
 
 use std::time::Duration;
 
-use super::lease::enclosing_run::surrounds_this_process;
-use super::view::key_filter::{KeyFilter, ReadResult};
-use super::view::paused_keys::{Selected, change_all, select};
-use super::view::scan::Reader;
-use super::view::{default_store, messages, similar_key};
+use super::default_store;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, pauses};
 use crate::model::{EventKind, Holder, Key, Pause, Record};
 use crate::os::clock::{self, BootInstant};
+use crate::run::lease::enclosing_run::surrounds_this_process;
 use crate::store::{OpenMode, Reach, Store, StoreError};
+use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::paused_keys::{Selected, change_all, select};
+use crate::view::scan::Reader;
+use crate::view::{messages, similar_key};
 
 /// The time between two reads of the keys that are still held.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,10 +37,10 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
     let info = config::operator(pause.note);
     let patterns: Vec<String> = names.iter().map(Key::to_string).collect();
     default_store::demand_key(settings, &patterns, "key", is_worth_a_pause)?;
-    let store = super::open(settings, OpenMode::Lock)?;
+    let store = connect::open(settings, OpenMode::Lock)?;
     let reader = Reader::new(settings, &*store);
-    let mut since = super::retry(settings, &*store, || store.ask_clock())?;
-    let earlier = super::retry(settings, &*store, || pauses::list(&*store))?;
+    let mut since = connect::retry(settings, &*store, || store.ask_clock())?;
+    let earlier = connect::retry(settings, &*store, || pauses::list(&*store))?;
     let (mut held, mut result, mut all_hold) = (Vec::new(), Ok(()), true);
     for pattern in patterns {
         // The order of the pauses of a key follows from these times.
@@ -89,7 +91,7 @@ fn is_worth_a_pause(record: &Record) -> bool {
 
 /// Writes the entry of a pause that lasts until the time `end` of this machine.
 fn add_to_list(settings: &Settings, store: &dyn Store, pause: &Pause, end: BootInstant) -> Result<(), StoreError> {
-    super::retry(settings, store, || store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None))
+    connect::retry(settings, store, || store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None))
 }
 
 /// Takes the mark from a pause that has reached all its keys. Returns `false` if the pause has left the list meanwhile.
@@ -100,7 +102,7 @@ fn finish(
     pause: &Pause,
     end: BootInstant,
 ) -> Result<bool, StoreError> {
-    let listed = super::retry(settings, store, || pauses::list(store))?;
+    let listed = connect::retry(settings, store, || pauses::list(store))?;
     if listed.iter().any(|other| other.lease == pause.lease) {
         add_to_list(settings, store, pause, end)?;
     } else if !end.left().is_zero() {
@@ -166,7 +168,7 @@ fn await_holders(
             held = still_held(reader, &all)?.records;
         }
     }
-    let listed = super::retry(settings, store, || pauses::list(store))?;
+    let listed = connect::retry(settings, store, || pauses::list(store))?;
     if let Some(name) = names.iter().find(|name| listed.iter().all(|pause| pause.pattern != name.as_str())) {
         log_error!(NotPaused, "'{name}' is not paused: the pause has ended during the wait");
         return Ok(super::resume::NOT_PAUSED);

@@ -1,14 +1,15 @@
 //! `dlock release`: releases a lease of `dlock acquire`.
 
-use super::lease::script_lease;
 use crate::cli::args;
 use crate::codes::log_warn;
 use crate::config::settings::Settings;
 use crate::config::{self, LeaseName};
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, RequestLimits};
 use crate::keeper::{kept, release_notice};
 use crate::model::{self, Key, Released};
+use crate::run::lease::script_lease;
 use crate::store::{OpenMode, OwnLevel};
 
 /// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
@@ -20,7 +21,7 @@ pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<
         return Ok(ExitStatus::OK);
     }
     let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = connect::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     if name.id.is_none() && kept::is_for_stranger(&hold) {
         let (key, process) = (&name.key, &hold.info);
@@ -45,7 +46,7 @@ pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<
     if hold.has_keeper() {
         // The notice may not reach the keeper, and a busy key soon forgets its events. This note stays until the keeper has ended.
         let by = config::operator(None);
-        super::retry(settings, &*store, || store.remove_waiter(&name.key, hold.lease, &by))?;
+        connect::retry(settings, &*store, || store.remove_waiter(&name.key, hold.lease, &by))?;
     }
     Ok(ExitStatus::OK)
 }

@@ -1,12 +1,13 @@
 //! `dlock renew`: extends a lease of `dlock acquire`.
 
-use super::lease::{acquire, script_lease};
 use crate::cli::args;
 use crate::config::LeaseName;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::Renewed;
+use crate::run::lease::{acquire, script_lease};
 use crate::store::{OpenMode, OwnLevel, Store};
 
 /// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
@@ -14,7 +15,7 @@ pub(super) fn renew(renew: &args::Renew, settings: &Settings) -> Result<ExitStat
     let name = LeaseName::read(&renew.mine)?;
     let ttl = settings.ttl(renew.ttl.as_deref())?.value;
     let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = connect::open(settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     let ttl = acquire::effective_ttl(hold.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
     let (key, timeout) = (name.key.clone(), settings.store_timeout.value);

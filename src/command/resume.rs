@@ -6,17 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::view::paused_keys::{KeyState, Selected, all, change_all, patterns, select};
-use super::view::scan::Reader;
-use super::view::{lost_times, messages};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
 use crate::model::{Details, Key, LeaseId, OwnerInfo, Pause, matches};
 use crate::store::{OpenMode, Store, StoreError};
+use crate::view::paused_keys::{KeyState, Selected, all, change_all, patterns, select};
+use crate::view::scan::Reader;
+use crate::view::{lost_times, messages};
 
 /// The exit status if nothing was paused.
 pub(super) const NOT_PAUSED: ExitStatus = ExitStatus::Code(1);
@@ -25,8 +26,8 @@ pub(super) const NOT_PAUSED: ExitStatus = ExitStatus::Code(1);
 pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let by = config::operator(resume.note);
     let names = patterns(&resume.keys)?;
-    let store = super::open(settings, OpenMode::Look)?;
-    let listed = super::retry(settings, &*store, || pauses::list(&*store))?;
+    let store = connect::open(settings, OpenMode::Look)?;
+    let listed = connect::retry(settings, &*store, || pauses::list(&*store))?;
     let others: Vec<&Pause> = listed.iter().filter(|pause| !names.contains(&pause.pattern)).collect();
     let (mut status, mut result) = (ExitStatus::OK, Ok::<(), StoreError>(()));
     let mut of_jobs = BTreeMap::new();
@@ -87,10 +88,10 @@ fn end(
             let _ = change_all(settings, store, &selected, |key, state| revoke(key, &found(key, state)));
         }
     }
-    let unlisted = super::retry(settings, store, || revoke(&Key::pauses(), &named));
+    let unlisted = connect::retry(settings, store, || revoke(&Key::pauses(), &named));
     if !name.is_pattern() {
         // A key that no run has used yet needs a record that says which pauses it was taken out of.
-        super::retry(settings, store, || pauses::apply(store, name, None))?;
+        connect::retry(settings, store, || pauses::apply(store, name, None))?;
     }
     let selected = select(Reader::new(settings, store), name.as_str())?;
     let ended = change_all(settings, store, &selected, |key, state| {
@@ -102,7 +103,7 @@ fn end(
     let of_name = pauses.filter(|(_, pattern)| pattern == name.as_str()).map(|(lease, _)| *lease);
     let missed: BTreeSet<LeaseId> = of_name.filter(|lease| !named.contains(lease)).collect();
     let missed = Vec::from_iter(missed);
-    let unlisted = unlisted.and(super::retry(settings, store, || revoke(&Key::pauses(), &missed)));
+    let unlisted = unlisted.and(connect::retry(settings, store, || revoke(&Key::pauses(), &missed)));
     let read = all(selected.keys.iter().map(|(_, state)| state.as_ref().map(drop).map_err(Clone::clone)));
     ended.and(unlisted).and(read)?;
     let was_paused =

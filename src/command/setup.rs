@@ -1,21 +1,32 @@
 //! `dlock setup`: prepares a store for locks, or prints the commands for an administrator to run.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::store_id;
-use super::view::messages;
 use crate::cli::args;
 use crate::codes::{log_info, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect::{self, StoredId};
 use crate::events::event::Event;
 use crate::events::event_loop::Woken;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{self, Code, ExitError, ExitStatus};
+use crate::holder::{self, MAX_BACKOFF, REQUEST_TIMEOUT};
+use crate::model::{AcquireResult, Key, Pause, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::os::sys;
-use crate::store::{OpenMode, SetupOutcome};
+use crate::output;
+use crate::run::lease::acquire;
+use crate::store::{ErrorKind, OpenMode, SetupOutcome, Store, StoreError};
+use crate::view::messages;
+
+/// How long the pause lasts: 60 years, which fit the 31 bits that Kubernetes has for seconds.
+const LIFE: Duration = Duration::from_hours(60 * 365 * 24);
+
+/// The number of hex digits in a new id.
+const DIGITS: usize = 12;
 
 /// Prepares the store, and prints its id.
 ///
@@ -36,13 +47,13 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
     }
     let wait = setup.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let wait = wait.unwrap_or(settings.store_timeout.value / 2);
-    let store = super::open_store(settings, OpenMode::Lock)?;
+    let store = connect::open_store(settings, OpenMode::Lock)?;
     store.connections().log_in()?;
-    let (events, signals) = super::listen_to_signals()?;
+    let (events, signals) = exit::listen_to_signals()?;
     let events = RefCell::new(events);
     // A store with another id stays as it is. An error of this read will occur again.
     if let Some(wanted) = &settings.store_id
-        && let Ok(found) = store_id::Found::read(&*store, None)
+        && let Ok(found) = connect::StoredId::read(&*store, None)
     {
         found.check_no_other(&*store, wanted)?;
     }
@@ -55,7 +66,7 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
         }
         signals.signal().is_none() && !deadline.left().is_zero()
     };
-    let outcome = super::retry(settings, &*store, || match signals.signal() {
+    let outcome = connect::retry(settings, &*store, || match signals.signal() {
         Some(_) => Ok(None),
         None => store.set_up(&may_continue).map(Some),
     })?;
@@ -69,8 +80,8 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
             return Ok(interrupted_or(Code::Busy));
         }
     }
-    match store_id::assign(settings, &*store, &|| signals.signal().is_none()) {
-        Ok(Some(id)) => super::print(&format!("{id}\n"))?,
+    match assign_id(settings, &*store, &|| signals.signal().is_none()) {
+        Ok(Some(id)) => output::print(&format!("{id}\n"))?,
         Ok(None) => return Ok(interrupted_or(Code::Busy)),
         // A user may have the right to prepare the store, but not to lock in it.
         Err(error) if error.code == Code::Refused && settings.store_id.is_none() => {
@@ -83,9 +94,9 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
 
 /// Prints the commands that an administrator can run instead.
 fn print(settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let store = super::open_store(settings, OpenMode::Look)?;
+    let store = connect::open_store(settings, OpenMode::Look)?;
     match store.set_up_script() {
-        Some(script) => super::print(&script)?,
+        Some(script) => output::print(&script)?,
         None => log_warn!(
             NothingToShow,
             "there are no commands to run by hand for {}: 'dlock setup' does everything",
@@ -93,4 +104,57 @@ fn print(settings: &Settings) -> Result<ExitStatus, ExitError> {
         ),
     }
     Ok(ExitStatus::OK)
+}
+
+/// Gives the store an id if it has none: the one that the user demands, or a random one. Returns the id of the store.
+///
+/// Waits for another client that does the same, and returns `None` if `keep_waiting` ends that.
+fn assign_id(
+    settings: &Settings,
+    store: &dyn Store,
+    keep_waiting: &dyn Fn() -> bool,
+) -> Result<Option<String>, ExitError> {
+    let (key, lease) = (Key::store_id(store.identity()), acquire::new_id()?);
+    let claim = acquire::plain_request(lease, acquire::effective_ttl(settings.ttl(None)?.value, store), WaitMode::None);
+    while keep_waiting() {
+        let found = connect::retry(settings, store, || StoredId::read(store, None))?;
+        found.check_agreement(store)?;
+        if let Some(wanted) = &settings.store_id {
+            found.check_no_other(store, wanted)?;
+        }
+        if let Some(pause) = found.copies.iter().flatten().next() {
+            // A node may be new.
+            if found.copies.iter().any(Option::is_none) {
+                connect::retry(settings, store, || store.pause(&key, pause, None))?;
+            }
+            return Ok(Some(found.id().unwrap_or_default().to_owned()));
+        }
+        // Only one client gets the key, and only while the store has no id.
+        match connect::retry(settings, store, || store.acquire(&key, &claim, REQUEST_TIMEOUT))? {
+            AcquireResult::Granted(_) => {}
+            AcquireResult::Busy(holders, _)
+                if holders.iter().any(|it| it.pause.as_deref().is_some_and(|it| it != key.as_str())) =>
+            {
+                let message = format!(
+                    "{} cannot get an id while all keys are paused; run 'dlock resume {key}' first",
+                    store.describe()
+                );
+                return Err(StoreError::new(ErrorKind::Unfit, message).into());
+            }
+            _ => {
+                holder::backoff(MAX_BACKOFF);
+                continue;
+            }
+        }
+        let id = match &settings.store_id {
+            Some(wanted) => wanted.value.clone(),
+            None => acquire::new_id()?.secret()[..DIGITS].to_owned(),
+        };
+        let info = config::info(None, Some(id.clone()));
+        let pause =
+            Pause { lease: acquire::new_id()?, since: store.now(), pattern: key.as_str().into(), left: LIFE, info };
+        connect::retry(settings, store, || store.pause(&key, &pause, Some(lease)))?;
+        return Ok(Some(id));
+    }
+    Ok(None)
 }

@@ -7,17 +7,18 @@ use std::time::Duration;
 
 use log::LevelFilter;
 
-use super::view::messages;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_info, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Holder, Key, LeaseId, Record, Waiter};
 use crate::os::clock::BootInstant;
 use crate::output::{self, Level, Line, Stream, Terminal, live};
 use crate::store::{OpenMode, Store, WaitFor};
+use crate::view::messages;
 
 /// How long to wait for a holder to stop if its lease does not expire. This is longer than any sensible `--kill-after`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,8 +37,8 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     if !unlock.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to unlock without confirmation"));
     }
-    let store = super::open(settings, OpenMode::Look)?;
-    let record = super::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
+    let store = connect::open(settings, OpenMode::Look)?;
+    let record = connect::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
     let is_wanted = |waiter: &&Waiter| wanted.as_ref().is_some_and(|wanted| waiter.lease.secret().starts_with(wanted));
     if let Some(waiter) = record.queue.iter().find(is_wanted) {
         return remove_waiter(unlock, settings, &*store, &key, waiter);
@@ -89,7 +90,7 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     };
     let time_left = selected.iter().filter_map(end).map(|end| end.since(store.now())).max();
     let wait = wait.or(time_left).unwrap_or(STOP_TIMEOUT);
-    let unlocked = super::retry(settings, &*store, || store.revoke(&key, &leases, unlock.force, &by))?;
+    let unlocked = connect::retry(settings, &*store, || store.revoke(&key, &leases, unlock.force, &by))?;
     if unlocked.told == 0 || wait_for_end(settings, &*store, &key, &leases, wait)? {
         log_info!(Unlocked, "'{key}' was unlocked");
         if by_script && unlock.yes {
@@ -143,7 +144,7 @@ fn remove_waiter(
         }
     }
     let by = config::operator(unlock.note.clone());
-    if super::retry(settings, store, || store.remove_waiter(key, waiter.lease, &by))? {
+    if connect::retry(settings, store, || store.remove_waiter(key, waiter.lease, &by))? {
         log_info!(Unlocked, "{who} was removed from the queue of '{key}'");
         return Ok(ExitStatus::OK);
     }
@@ -163,7 +164,7 @@ fn wait_for_end(
     let condition = WaitFor::Ends(leases.to_vec());
     let is_live = Terminal::of(Stream::Stderr).is_some() && log::max_level() >= LevelFilter::Warn;
     let wait_until_free = || loop {
-        let record = super::retry(settings, store, || store.inspect(key))?;
+        let record = connect::retry(settings, store, || store.inspect(key))?;
         if !record.is_some_and(|record| leases.iter().any(|lease| record.hold(*lease).is_some())) {
             return Ok(true);
         }
@@ -177,7 +178,7 @@ fn wait_for_end(
             live::draw(Stream::Stderr, &[Line::from(line)]);
         }
         let timeout = if is_live { left.min(TICK) } else { left };
-        super::retry(settings, store, || store.await_change(key, &condition, Some(timeout)))?;
+        connect::retry(settings, store, || store.await_change(key, &condition, Some(timeout)))?;
     };
     let is_free = wait_until_free();
     live::wipe();

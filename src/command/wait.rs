@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use super::lease::own_script::OwnScript;
-use super::lease::{enclosing_run, wait_progress};
-use super::store_id;
-use super::view::follow::{Update, follow};
-use super::view::key_filter::KeyFilter;
-use super::view::messages;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
 use crate::config;
 use crate::config::settings::Settings;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::connect;
+use crate::exit::{self, Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::model::{Key, LevelId, Record, SkipReason, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::run::lease::own_script::OwnScript;
+use crate::run::lease::{enclosing_run, wait_progress};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
+use crate::view::follow::{Update, follow};
+use crate::view::key_filter::KeyFilter;
+use crate::view::messages;
 
 /// The longest time between two reads of a store without spare connections, if it answers quickly.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,13 +32,13 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
     let key = config::key(&wait.key)?;
     let timeout = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     let mut limit = WaitLimit::new(Timeouts { wait: timeout, store: settings.store_timeout.value }, BootInstant::now());
-    let (mut events, _) = super::listen_to_signals()?;
+    let (mut events, _) = exit::listen_to_signals()?;
     let filter = if key.is_pattern() {
         KeyFilter::NamedOrMatching { names: vec![key.clone()], free: false }
     } else {
         KeyFilter::Awaited(key.clone())
     };
-    let store = match store_id::open_to_wait(settings, OpenMode::Look, filter.single(), &mut limit, &mut events)? {
+    let store = match connect::open_to_wait(settings, OpenMode::Look, filter.single(), &mut limit, &mut events)? {
         ControlFlow::Continue(store) => store,
         ControlFlow::Break(signal) => return Ok(ExitStatus::Signal(signal as i32)),
     };
@@ -72,7 +72,7 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
         _ => {
             // A store that has lost its data meanwhile has no holders, too.
             if limit.has_waited() {
-                store_id::check(settings, &*store, filter.single())?;
+                connect::check_id(settings, &*store, filter.single())?;
             }
             return Ok(ExitStatus::OK);
         }

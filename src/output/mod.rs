@@ -21,6 +21,7 @@ use log::{LevelFilter, Metadata, Record};
 use serde_json::json;
 
 use crate::codes::MessageCode;
+use crate::exit::ExitError;
 
 pub use log::Level;
 
@@ -108,18 +109,28 @@ pub fn mute() {
 }
 
 /// Writes `text` to stdout. Ignores that the reader has closed the pipe.
-///
-/// # Errors
-/// If `text` cannot be written for any other reason.
-pub fn print(text: &str) -> io::Result<()> {
+pub(crate) fn print(text: &str) -> Result<(), ExitError> {
     print_bytes(text.as_bytes())
 }
 
+/// Prints a long text without joining its parts.
+pub(crate) fn print_parts(parts: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), ExitError> {
+    const BUFFER: usize = 64 << 10;
+    let mut text = String::new();
+    for part in parts {
+        text += part.as_ref();
+        if text.len() >= BUFFER {
+            print(&std::mem::take(&mut text))?;
+        }
+    }
+    print(&text)
+}
+
 /// Does the same as [`print`] for a text that need not be UTF-8.
-pub(crate) fn print_bytes(text: &[u8]) -> io::Result<()> {
+pub(crate) fn print_bytes(text: &[u8]) -> Result<(), ExitError> {
     match write_bytes(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => result,
+        result => result.map_err(|error| ExitError::os("cannot write to stdout", &error)),
     }
 }
 

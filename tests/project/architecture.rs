@@ -13,14 +13,45 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("job", &["model"]),
     ("crontab", &["job"]),
     ("exit", &[]),
-    ("output", &[]),
+    ("output", &["exit"]),
     ("store", &["model"]),
     ("holder", &["store", "model"]),
     ("child", &[]),
     ("cli", &["exit"]),
     ("config", &["cli", "child", "exit", "holder", "job", "model", "output", "store"]),
     ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
-    ("command", &["cli", "config", "child", "crontab", "exit", "holder", "job", "keeper", "model", "output", "store"]),
+    ("connect", &["config", "exit", "holder", "model", "store"]),
+    ("view", &["cli", "config", "connect", "exit", "holder", "job", "model", "output", "store"]),
+    (
+        "run",
+        &["child", "cli", "config", "connect", "exit", "holder", "job", "keeper", "model", "output", "store", "view"],
+    ),
+    (
+        "scheduler",
+        &[
+            "child", "cli", "config", "connect", "crontab", "exit", "holder", "job", "model", "output", "run", "store",
+            "view",
+        ],
+    ),
+    (
+        "command",
+        &[
+            "child",
+            "cli",
+            "config",
+            "connect",
+            "exit",
+            "holder",
+            "job",
+            "keeper",
+            "model",
+            "output",
+            "run",
+            "scheduler",
+            "store",
+            "view",
+        ],
+    ),
 ];
 
 /// The types of each backend, which no other backend may use.
@@ -131,7 +162,7 @@ fn backends_do_not_know_each_other() {
 fn the_files_of_the_loop_do_not_import_each_other_in_a_circle() {
     let mut files = BTreeMap::new();
     for Source { path, text } in sources() {
-        let Some(name) = path.strip_prefix("command/cron/").and_then(|name| name.strip_suffix(".rs")) else { continue };
+        let Some(name) = path.strip_prefix("scheduler/").and_then(|name| name.strip_suffix(".rs")) else { continue };
         let is_word = |c: char| c.is_ascii_lowercase() || c == '_';
         let names_after = |rest: &str| -> Vec<String> {
             let list = rest.strip_prefix('{').and_then(|list| list.split('}').next());

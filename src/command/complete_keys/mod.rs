@@ -4,17 +4,17 @@
 
 mod bash;
 
-use std::env;
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::mpsc::{self, Sender};
-use std::thread;
 use std::time::Duration;
+use std::{env, thread};
 
 use self::bash::{Insertion, Line};
 use crate::cli::args;
 use crate::cli::parser::{self, KeyPlace};
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::Key;
 use crate::os::clock::BootInstant;
@@ -71,7 +71,7 @@ pub(super) fn keys(args: &args::Keys) -> Result<ExitStatus, ExitError> {
         None => Some(key.to_string()),
     };
     let text: String = offered.iter().filter_map(line).map(|line| line + "\n").collect();
-    super::print(&text).map(|()| ExitStatus::OK)
+    output::print(&text).map(|()| ExitStatus::OK)
 }
 
 /// Expands a leading `~` in a word. The shell does this only when it executes the line.
@@ -95,7 +95,7 @@ fn request_keys(place: KeyPlace, filter: PrefixFilter, deadline: BootInstant) ->
     let (sender, receiver) = mpsc::channel();
     let work = move || {
         let settings = Settings::from_args(&place.global).ok()?;
-        let store = super::open(&settings, OpenMode::Look).ok()?;
+        let store = connect::open(&settings, OpenMode::Look).ok()?;
         send_keys(&*store, scope(&place.verb), &filter, &sender).ok()
     };
     // The thread may block for ever, so it is never joined.

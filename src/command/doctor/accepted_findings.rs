@@ -8,11 +8,11 @@ use crate::store::Severity;
 use crate::store::diagnosis::Finding;
 
 /// The ids of the findings that the user accepts.
-pub(in crate::command) struct AcceptedFindings(Vec<FindingId>);
+pub(crate) struct AcceptedFindings(Vec<FindingId>);
 
 impl AcceptedFindings {
     /// Reads the ids from the flags and the config file. Warns about unknown ids, which another version may know.
-    pub(in crate::command) fn read(doctor: &args::Doctor, settings: &Settings) -> Self {
+    pub(crate) fn read(doctor: &args::Doctor, settings: &Settings) -> Self {
         let flags = doctor.accept.iter().map(|id| (id.as_str(), "--accept"));
         let all = flags.chain(settings.accept.iter().map(|(id, source)| (id.as_str(), source.as_str())));
         let parse = |(text, source): (&str, &str)| {
@@ -33,12 +33,12 @@ impl AcceptedFindings {
     /// Returns whether the user accepts a finding.
     ///
     /// An error cannot be accepted, because no lock can be taken while it lasts.
-    pub(in crate::command) fn has(&self, finding: &Finding) -> bool {
+    pub(crate) fn has(&self, finding: &Finding) -> bool {
         finding.severity != Severity::Error && self.0.contains(&finding.id)
     }
 
     /// Warns if the user tries to accept an error.
-    pub(in crate::command) fn warn_of(&self, error: &Finding) {
+    pub(crate) fn warn_of(&self, error: &Finding) {
         if self.0.contains(&error.id) {
             log_warn!(NotAcceptable, "'{}' is an error, which cannot be accepted: no lock can be acquired", error.id);
         }

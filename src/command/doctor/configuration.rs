@@ -9,7 +9,7 @@ use crate::store::diagnosis::Finding;
 const BOTH_RUN: &str = "jobs that use different stores do not lock each other out, and may run at the same time";
 
 /// Checks the files and variables that determine the store.
-pub(in crate::command) fn findings(settings: &Settings) -> Vec<Finding> {
+pub(crate) fn findings(settings: &Settings) -> Vec<Finding> {
     unused_stores(settings).into_iter().chain(overlooked(settings)).chain(custom_state_home(settings)).collect()
 }
 

@@ -11,13 +11,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use self::accepted_findings::AcceptedFindings;
-use super::store_id::{self, Found};
-use super::view::json::SCHEMA;
-use super::view::messages;
 use crate::cli::args;
 use crate::codes::FindingId;
 use crate::config::settings::Settings;
 use crate::config::{self, Origin, Setting};
+use crate::connect::{self, StoredId};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::RequestLimits;
 use crate::model::Timestamp;
@@ -25,6 +23,8 @@ use crate::os::clock::{self, BootInstant};
 use crate::output::{self, Stream, Terminal};
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::{ErrorKind, OpenMode, Scope, Severity, Store, StoreError};
+use crate::view::json::SCHEMA;
+use crate::view::messages;
 
 /// How many times the clock of the store is read.
 const CLOCK_SAMPLES: usize = 50;
@@ -113,7 +113,7 @@ pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitS
     } else {
         report.text(Terminal::of(Stream::Stdout).map_or(usize::MAX, |terminal| terminal.room()))
     };
-    super::print(&text)?;
+    output::print(&text)?;
     Ok(match report.error {
         Some(error) => Code::from(error.kind()).into(),
         None if report.count(Severity::Warning) > 0 => ExitStatus::Code(1),
@@ -166,19 +166,19 @@ impl Report {
     fn run_checks(&mut self, settings: &Settings, ttl: Duration, heartbeat: Duration) -> Result<(), StoreError> {
         // A store that fails just before a heartbeat has the time of two more, less the margin for clocks.
         let silence = (heartbeat * 2).saturating_sub(ttl.saturating_sub(clock::least_elsewhere(ttl)));
-        let store = super::open_store(settings, OpenMode::Look)?;
+        let store = connect::open_store(settings, OpenMode::Look)?;
         store.identity().clone_into(&mut self.store);
         store.connections().log_in()?;
         // The first request opens the connection and may be retried, so it is not measured.
-        super::retry(settings, &*store, || store.ask_clock())?;
+        connect::retry(settings, &*store, || store.ask_clock())?;
         let timing = Timing::measure(&*store)?;
         self.findings.extend(timing.latency_finding(RequestLimits::slowest_renewal(ttl, heartbeat)));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
-        let Diagnosis { facts, findings, .. } = super::retry(settings, &*store, || store.run_doctor(silence))?;
+        let Diagnosis { facts, findings, .. } = connect::retry(settings, &*store, || store.run_doctor(silence))?;
         self.facts = facts;
         self.findings.extend(findings);
-        match Found::read(&*store, None) {
+        match StoredId::read(&*store, None) {
             Ok(found) => {
                 self.store_id = found.id().map(str::to_owned);
                 // Clients can notice the loss of a store that has an id.
@@ -190,7 +190,7 @@ impl Report {
             // The trial reports the cause.
             Err(error) => log::debug!("{error}"),
         }
-        store_id::check(settings, &*store, None)?;
+        connect::check_id(settings, &*store, None)?;
         // The diagnosis of a directory already reads its files.
         if !self.findings.iter().any(|finding| finding.id == FindingId::UnusableKeyFiles) {
             self.findings.extend(unreadable_records(&*store));

@@ -2,11 +2,11 @@
 
 use crate::codes::FindingId;
 use crate::command::prune::rule::Rule;
-use crate::command::view::scan::{Reader, Scan};
 use crate::config::MAX_PERIOD;
 use crate::model::Key;
 use crate::store::diagnosis::Finding;
 use crate::store::{Reach, Store, StoreError};
+use crate::view::scan::{Reader, Scan};
 
 /// The number of old keys that needs no note.
 const MAX_OLD_KEYS: usize = 10_000;

@@ -5,12 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use crate::codes::FindingId;
-use crate::command::lease::acquire;
-use crate::command::retry;
 use crate::config::settings::Settings;
+use crate::connect::retry;
 use crate::holder::{self, REQUEST_TIMEOUT};
 use crate::model::{AcquireRequest, AcquireResult, Key, Renewed, WAITER_TTL, WaitMode};
 use crate::os::clock::BootInstant;
+use crate::run::lease::acquire;
 use crate::store::diagnosis::Finding;
 use crate::store::{self, ErrorKind, OpenMode, Store, StoreError, WaitFor};
 use crate::url_scheme::Scheme;

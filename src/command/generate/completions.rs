@@ -101,7 +101,7 @@ complete -c dlock -n __fish_dlock_at_command -f -a '(__fish_dlock_command)'
 "#;
 
 /// Returns the completion script for a shell.
-pub(in crate::command) fn completions(shell: Shell) -> String {
+pub(crate) fn completions(shell: Shell) -> String {
     let mut dlock = visible_commands();
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut dlock, "dlock", &mut script);

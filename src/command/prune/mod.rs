@@ -11,20 +11,21 @@ use std::sync::OnceLock;
 
 use self::report::Spared;
 use self::rule::{Reason, Rule};
-use super::view::key_filter::{KeyFilter, ReadResult};
-use super::view::many_keys::change_each;
-use super::view::scan::Reader;
-use super::view::{messages, paused_keys};
 use crate::cli::args;
 use crate::codes::{MessageCode, warn_even_if_quiet};
 use crate::config;
 use crate::config::settings::Settings;
+use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{gave_up_on, pauses};
 use crate::model::{Fence, Key, Record, Timestamp, matches};
 use crate::os::clock;
 use crate::output::{self, Level};
 use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
+use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::many_keys::change_each;
+use crate::view::scan::Reader;
+use crate::view::{messages, paused_keys};
 
 /// What changes in the record of an old key if a run asks for it, or if a user pauses or resumes it.
 #[derive(PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
         let advice = "use '--yes' to delete without confirmation, or '--dry-run' to see what would be deleted";
         return Err(ExitError::usage(format!("no terminal to confirm on; {advice}")));
     }
-    let store = super::open(settings, OpenMode::Look)?;
+    let store = connect::open(settings, OpenMode::Look)?;
     let timeout = settings.store_timeout.value;
     let checked = store.check_deletion((!prune.dry_run).then_some(timeout));
     let least_age = checked.map_err(|error| gave_up_on(error, timeout))?;
@@ -112,7 +113,7 @@ impl Pruning<'_> {
             self.spared.add(Reason::Unreadable);
         }
         // The list comes after the records, so it has each pause that one of them was taken out of.
-        let pauses = super::retry(settings, store, || pauses::list(store))?;
+        let pauses = connect::retry(settings, store, || pauses::list(store))?;
         for (_, activity) in old.extract_if(.., |(key, _)| pauses.iter().any(|pause| matches(&pause.pattern, key))) {
             self.spared.add(if activity.last_intervention.is_some() { Reason::Resumed } else { Reason::Paused });
         }
@@ -167,7 +168,7 @@ impl Pruning<'_> {
 
     fn report(&self, prune: &args::Prune, deleted: &[Key]) -> Result<(), ExitError> {
         if prune.json {
-            return super::print_parts(self.spared.json(self.store.identity(), prune.dry_run, deleted));
+            return output::print_parts(self.spared.json(self.store.identity(), prune.dry_run, deleted));
         }
         let mut lines = Vec::new();
         if prune.dry_run {
@@ -178,6 +179,6 @@ impl Pruning<'_> {
             let verbs = if prune.dry_run { ["would delete", "spare"] } else { ["deleted", "spared"] };
             lines.extend(self.spared.lines(verbs, deleted.len(), self.rule.unused_for));
         }
-        super::print_parts(lines.into_iter().map(|line| line + "\n"))
+        output::print_parts(lines.into_iter().map(|line| line + "\n"))
     }
 }

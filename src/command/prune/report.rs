@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::rule::Reason;
-use crate::command::view::json::{Item, SCHEMA, report_with};
-use crate::command::view::messages;
 use crate::model::Key;
+use crate::view::json::{Item, SCHEMA, report_with};
+use crate::view::messages;
 
 /// The number of keys that stay for each reason.
 #[derive(Default)]

@@ -7,7 +7,7 @@ use crate::model::{Holder, Record, Timestamp};
 
 /// The reason why a key stays. The first one that applies counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::command) enum Reason {
+pub(crate) enum Reason {
     Held,
     Cooling,
     Awaited,
@@ -26,15 +26,15 @@ pub(in crate::command) enum Reason {
 
 /// What makes a key old.
 #[derive(Clone, Copy)]
-pub(in crate::command) struct Rule {
-    pub(in crate::command) unused_for: Duration,
-    pub(in crate::command) deletes_build_numbers: bool,
-    pub(in crate::command) deletes_successes: bool,
+pub(crate) struct Rule {
+    pub(crate) unused_for: Duration,
+    pub(crate) deletes_build_numbers: bool,
+    pub(crate) deletes_successes: bool,
 }
 
 impl Rule {
     /// Returns why a key stays, as far as its record tells. Returns `None` if it is old.
-    pub(in crate::command) fn reason_to_spare(self, record: &Record, now: Timestamp) -> Option<Reason> {
+    pub(crate) fn reason_to_spare(self, record: &Record, now: Timestamp) -> Option<Reason> {
         let has_lease = |is_wanted: fn(&Holder) -> bool| {
             record.holders.iter().any(|holder| holder.pause.is_none() && is_wanted(holder))
         };

@@ -1,0 +1,305 @@
+//! Carries out what [`crate::job`] decides for a run with `--once-per` or `--schedule`: it reads, writes and prints.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use super::job_messages::JobMessages;
+use super::lease::skip::{Skip, Trace};
+use super::{RunReport, Stop, confirm};
+use crate::child::Environment;
+use crate::codes::log_info;
+use crate::config::{RequestOptions, RunOptions};
+use crate::exit::{ExitError, ExitStatus};
+use crate::holder::{self, Lease, REQUEST_TIMEOUT, host_time};
+use crate::job::{
+    Cause, Check, Clocks, EmptiedFile, Finding, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, Writes,
+    programs,
+};
+use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
+use crate::store::{Inspected, Store, StoreError};
+
+/// How long a run may take to take back an attempt whose command does not start.
+const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The options of a run that matter for its job, besides the rule.
+#[derive(Clone, Copy)]
+pub(super) struct JobOptions {
+    /// The option that makes the run a job.
+    pub(super) name: &'static str,
+    pub(super) is_catch_up: bool,
+    pub(super) is_dry_run: bool,
+    pub(super) emptied_file: Option<EmptiedFile>,
+    pub(super) done_code: Option<u8>,
+    pub(super) retry_after: Option<Duration>,
+}
+
+/// The job of a run, and what the last check has found.
+pub(super) struct Job {
+    key: Key,
+    pub(super) line: Line,
+    /// The exit code of a run whose job is done, if it differs from that of a busy key.
+    done_code: Option<u8>,
+    /// Whether a check has been carried out.
+    pub(super) is_checked: bool,
+    memory: Memory,
+    /// The scheduled time that the run is for.
+    occurrence: Option<Occurrence>,
+    pub(super) replacement: Replacement,
+    /// What the loop of `dlock cron` had found when it asked for the run.
+    pub(super) look: Option<Finding>,
+    finding: Option<Finding>,
+    /// The attempt that the holder is about to record.
+    start: Option<Box<Start>>,
+}
+
+/// The result of a check that has been carried out.
+enum Checked {
+    Due,
+    Skipped(Box<Skip>),
+    WrongClock(ExitError),
+    /// The look that has asked for the run no longer holds.
+    Outdated,
+}
+
+impl Job {
+    pub(super) fn new(rule: Rule, plan: &RunOptions, options: JobOptions) -> Self {
+        let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, retry_after, .. } = options;
+        let on_busy = match plan.request.limits.wait {
+            Some(Duration::ZERO) => OnBusy::GiveUp,
+            _ if plan.request.details.terms.replace => OnBusy::Replace,
+            _ => OnBusy::Wait,
+        };
+        // If its first check fails, a scheduled run does not know its time.
+        let replacement = if plan.request.details.is_scheduled { Replacement::Nothing } else { Replacement::All };
+        let line = Line {
+            rule,
+            info: plan.request.info(),
+            on_busy,
+            is_catch_up,
+            is_watched: is_dry_run || io::stderr().is_terminal(),
+            is_typed: io::stdin().is_terminal(),
+            max_run: plan.policy.max_run,
+            retry_after,
+            programs: programs::checksum(&plan.program.name, &plan.program.args),
+            emptied_file,
+        };
+        let key = plan.request.key.clone();
+        Self {
+            key,
+            line,
+            done_code,
+            is_checked: false,
+            memory: Memory::default(),
+            occurrence: None,
+            replacement,
+            look: None,
+            finding: None,
+            start: None,
+        }
+    }
+
+    /// Ends the run if the job skips it, for a caller that does not hold the key.
+    ///
+    /// This only saves a wait, or gives a better reason. So a problem of the store is left to the next step.
+    pub(super) fn check_without_key(
+        &mut self,
+        record: Inspected,
+        stage: Stage,
+        options: &RequestOptions,
+        store: &dyn Store,
+        report: &mut RunReport,
+    ) -> Result<(), Stop> {
+        match record.and_then(|record| self.carry_out(options, store, record, stage)) {
+            Ok(checked) => self.conclude(checked, options, store, report),
+            Err(error) => {
+                log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", self.key);
+                Ok(())
+            }
+        }
+    }
+
+    /// Ends the run if the job skips it, for the holder of the key.
+    pub(super) fn check_as_holder(
+        &mut self,
+        options: &RequestOptions,
+        store: &dyn Store,
+        report: &mut RunReport,
+    ) -> Result<(), Stop> {
+        let check = || self.carry_out(options, store, store.inspect_head(&options.key)?, Stage::Holding);
+        let checked = holder::retry_on(store, options.limits.store, check)?;
+        self.conclude(checked, options, store, report)
+    }
+
+    /// Returns both clocks. A store may tell its time only together with a record.
+    pub(super) fn clocks(&self, store: &dyn Store, has_record: bool) -> Result<Clocks, StoreError> {
+        let is_scheduled = matches!(self.line.rule, Rule::Scheduled(_));
+        let store_time = if !has_record && is_scheduled { store.ask_clock()? } else { store.now() };
+        Ok(Clocks { host: host_time(), store: store_time, grain: store.clock_grain() })
+    }
+
+    /// Decides by this record, and carries out the writes and the warnings.
+    fn carry_out(
+        &mut self,
+        options: &RequestOptions,
+        store: &dyn Store,
+        record: Option<Record>,
+        stage: Stage,
+    ) -> Result<Checked, StoreError> {
+        let clocks = self.clocks(store, record.is_some())?;
+        let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
+        let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
+        let decision = check.decide();
+        self.memory = decision.memory;
+        self.occurrence = decision.occurrence;
+        self.replacement = decision.replacement;
+        self.finding = Finding::of(check, &decision);
+        if let Some(outdated) = self.finding.and_then(|own| own.behind(self.look?, clocks.host)) {
+            self.finding = Some(outdated);
+            return Ok(Checked::Outdated);
+        }
+        if let Some(schedule) = &decision.writes.schedule {
+            store.set_schedule(&self.key, schedule)?;
+        }
+        self.is_checked = true;
+        let messages = self.messages();
+        for warning in decision.warnings {
+            // In doubt, the user rather gets a warning twice.
+            if warning.once.is_none_or(|mark| self.raise(store, mark) != Some(false)) {
+                messages.warn(warning.problem, check);
+            }
+        }
+        let Writes { excuse, late, death, ask, pass, .. } = decision.writes;
+        for mark in [excuse, late, death, ask].into_iter().flatten() {
+            self.raise(store, mark);
+        }
+        let passes = pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
+        self.finding = self.finding.map(|finding| if passes { finding.passed(self.look, check) } else { finding });
+        Ok(match if passes { Verdict::Skipped(Cause::Turn) } else { decision.verdict } {
+            Verdict::Due => Checked::Due,
+            Verdict::Start(start) => {
+                self.start = Some(start);
+                Checked::Due
+            }
+            Verdict::Skipped(cause) => Checked::Skipped(Box::new(self.skip(cause, options))),
+            Verdict::WrongClock => Checked::WrongClock(self.messages().wrong_clock(clocks)),
+        })
+    }
+
+    /// Raises a mark. Returns whether this run is the first to do so, or `None` if the store does not tell.
+    fn raise(&self, store: &dyn Store, mark: Mark) -> Option<bool> {
+        let raised = store.note_job(&self.key, &JobNote::Mark(mark), REQUEST_TIMEOUT);
+        if let Err(error) = &raised {
+            log_info!(NotNotified, "cannot leave a note for the next run of '{}': {error}", self.key);
+        }
+        raised.ok()
+    }
+
+    /// Reports the result of a check, and ends the run unless its job is due.
+    fn conclude(
+        &self,
+        checked: Checked,
+        options: &RequestOptions,
+        store: &dyn Store,
+        report: &mut RunReport,
+    ) -> Result<(), Stop> {
+        report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
+        report.finding = self.finding;
+        match checked {
+            Checked::Due => Ok(()),
+            Checked::Skipped(skip) => Err(Stop::Skip(skip)),
+            Checked::Outdated => Err(Stop::Status(ExitStatus::OK)),
+            Checked::WrongClock(error) => {
+                Trace::new(options, &SkipReason::Clock, None).write(store);
+                Err(error.into())
+            }
+        }
+    }
+
+    fn skip(&self, cause: Cause, options: &RequestOptions) -> Skip {
+        let mut skip = self.messages().skip(cause, options);
+        if let Some(code) = self.done_code
+            && skip.reason == SkipReason::Done
+        {
+            skip.exit_code = code;
+        }
+        skip
+    }
+
+    /// Returns the variables that tell the command which attempt it is.
+    pub(super) fn environment(&self) -> Environment {
+        let Some(occurrence) = self.occurrence else { return Vec::new() };
+        // A command that a user repeats after its success is no attempt.
+        let count = self.start.as_ref().map_or(0, |start| start.starts.count);
+        vec![
+            ("DLOCK_SCHEDULED".into(), Some(self.messages().format(occurrence.time).into())),
+            ("DLOCK_ATTEMPT".into(), Some(count.to_string().into())),
+        ]
+    }
+
+    /// Returns the end of a message that tells which attempt starts.
+    pub(super) fn describe_attempt(&self) -> Option<String> {
+        let time = self.messages().format(self.occurrence?.time);
+        Some(match self.start.as_ref()?.starts.count {
+            1 => format!(" for {time}"),
+            count => format!(" for {time}, as attempt {count}"),
+        })
+    }
+
+    /// Records the attempt of the holder of `lease`, if the job has a schedule.
+    ///
+    /// Takes it back if `check` then ends the run, or if the window has closed meanwhile.
+    pub(super) fn record_attempt(
+        &self,
+        lease: &Lease,
+        options: &RequestOptions,
+        report: &mut RunReport,
+        check: impl FnOnce(&mut RunReport) -> Result<(), Stop>,
+    ) -> Result<(), Stop> {
+        let Some(start) = &self.start else { return Ok(()) };
+        let note = start_note(lease, start, start.starts.count);
+        let key = self.key.clone();
+        let request = move |store: &dyn Store, within| store.note_job(&key, &note, within);
+        if !holder::send_briefly(lease.store(), lease.ttl(), options.limits.store, request)? {
+            return Err(confirm::report_loss(&self.key, report));
+        }
+        self.messages().report_missed_times(start);
+        check(report).inspect_err(|_| take_back(lease, start))?;
+        if let Some((deadline, late)) = start.deadline
+            && host_time() > deadline
+        {
+            take_back(lease, start);
+            return Err(self.skip(Cause::Late(late), options).into());
+        }
+        report.set_attempt(start.starts.count);
+        report.finding = self.finding.map(|finding| finding.started(lease.fence()));
+        Ok(())
+    }
+
+    /// Marks the exit of the command as one on which later runs depend.
+    pub(super) fn mark(&self, mut exit: CommandExit) -> CommandExit {
+        exit.once_per = true;
+        let details = ExitDetails { occurrence: self.occurrence, ..exit.details() };
+        exit.with_details(details)
+    }
+
+    const fn messages(&self) -> JobMessages<'_> {
+        JobMessages { key: &self.key, line: &self.line, occurrence: self.occurrence }
+    }
+}
+
+/// Returns the note that the holder of `lease` has started the command for the `count`th time.
+fn start_note(lease: &Lease, start: &Start, count: u32) -> JobNote {
+    JobNote::Start { level: lease.level(), starts: Starts { count, fence: lease.fence(), ..start.starts.clone() } }
+}
+
+/// Takes a recorded attempt back, because its command does not start. If that fails, the attempt stays used.
+fn take_back(lease: &Lease, start: &Start) {
+    let note = start_note(lease, start, start.starts.count - 1);
+    if let Err(error) = lease.store().note_job(lease.key(), &note, TAKE_BACK_TIMEOUT) {
+        log_info!(
+            NotNotified,
+            "cannot take back the attempt of '{}', which counts although the command did not start: {error}",
+            lease.key()
+        );
+    }
+}

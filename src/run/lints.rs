@@ -1,0 +1,67 @@
+//! Reports the slips in a line: always to a user who watches, and otherwise once for a key, so that cron sends one mail.
+
+use std::io::{self, IsTerminal};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use nix::sys::signal::Signal;
+
+use crate::codes::log_info;
+use crate::config::slips::Slip;
+use crate::events::event_loop::EventLoop;
+use crate::holder::REQUEST_TIMEOUT;
+use crate::holder::wait::{self, Answer, WaitLimit};
+use crate::model::{JobNote, Key, MarkName};
+use crate::output::{self, Level};
+use crate::store::{Store, StoreError};
+
+/// Prints the slips, even with `-q`, if stderr is a terminal or the line `is_check`. Returns those that are not printed.
+pub(crate) fn show(slips: Vec<Slip>, is_check: bool) -> Vec<Slip> {
+    if slips.is_empty() || !is_check && !io::stderr().is_terminal() {
+        return slips;
+    }
+    slips.iter().for_each(print);
+    Vec::new()
+}
+
+/// Prints each slip that the record of `key` has no mark for. The requests are the first part of a wait with this `limit`.
+pub(crate) fn show_once(
+    slips: Vec<Slip>,
+    key: &Key,
+    store: &Arc<dyn Store>,
+    limit: &mut WaitLimit,
+    events: &mut EventLoop,
+) -> Result<ControlFlow<Signal>, StoreError> {
+    if slips.is_empty() {
+        return Ok(ControlFlow::Continue(()));
+    }
+    let key = key.clone();
+    match wait::read(store, limit, events, move |store| raise_marks(&slips, &key, store))? {
+        Answer::Found(new) => new.iter().for_each(print),
+        Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
+        // The time is over, so the next run warns.
+        _ => {}
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// Returns the slips whose marks this run is the first to raise. A store that takes no write does not end the run here.
+fn raise_marks(slips: &[Slip], key: &Key, store: &dyn Store) -> Result<Vec<Slip>, StoreError> {
+    let record = store.inspect_head(key)?;
+    let is_new = |slip: &&Slip| {
+        let mark = MarkName::Slip(crc32fast::hash(slip.subject.as_bytes())).at(1);
+        if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
+            return false;
+        }
+        store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).unwrap_or_else(|error| {
+            log_info!(NotNotified, "cannot leave a note for the next run of '{key}': {error}");
+            // In doubt, the user rather gets a warning twice.
+            true
+        })
+    };
+    Ok(slips.iter().filter(is_new).cloned().collect())
+}
+
+fn print(slip: &Slip) {
+    output::print_always(Level::Warn, slip.code, &slip.message);
+}

@@ -1,0 +1,265 @@
+//! A child of the loop that sends one notification. For jobs and hosts, it holds a lock meanwhile, and notes the message in the store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::io;
+use std::time::Duration;
+
+use nix::unistd::setsid;
+use serde::{Deserialize, Serialize};
+
+use super::alarm_command::{AlarmCommand, MAX_RUN};
+use super::alarm_text::{Sender, Text};
+use super::jobs::{Job, Jobs};
+use super::notification::{HostsNotice, Notification, Subject};
+use super::{fork, hosts_text, records};
+use crate::codes::log_error;
+use crate::connect::retry;
+use crate::exit::ExitError;
+use crate::holder::REQUEST_TIMEOUT;
+use crate::job::{HostGroup, JobState, Message, Sent, Shortage};
+use crate::model::{AcquireResult, JobNote, Key, Timestamp, WaitMode};
+use crate::run::lease::acquire::{effective_ttl, hidden_request, new_id};
+use crate::store::{Store, StoreError};
+use crate::view::many_keys::change_each;
+
+/// How long the lock lasts. Nothing renews it.
+const TTL: Duration = Duration::from_secs(75);
+
+/// How a try has ended.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Delivery {
+    Sent {
+        /// The moment by the store's clock, if the process has used the store.
+        at: Option<Timestamp>,
+        /// The places of the jobs that it has left out.
+        needless: BTreeSet<usize>,
+    },
+    /// Another host has sent the notification, or it is no longer true.
+    Needless,
+    /// Another host is sending it.
+    Busy,
+    Failed(String),
+}
+
+/// The only message of the process.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) delivery: Delivery,
+    pub(super) has_store_failed: bool,
+}
+
+/// How to send a notification.
+#[derive(Clone, Copy)]
+pub(super) struct SendOptions<'a> {
+    pub(super) sender: &'a Sender,
+    pub(super) has_prefix: bool,
+    /// Whether to try the store. A server may lock an account after a few refused logins.
+    pub(super) may_log_in: bool,
+}
+
+/// Returns how long a process takes at most, unless it is stuck.
+pub(super) fn longest_life(jobs: &Jobs) -> Duration {
+    jobs.settings.store_timeout.value.saturating_mul(4).saturating_add(MAX_RUN * 2)
+}
+
+/// Forks the process that hands a `notification` to the command of a `job`.
+pub(super) fn start(
+    jobs: &Jobs,
+    job: &Job,
+    notification: &Notification,
+    is_retry: bool,
+    options: SendOptions,
+) -> io::Result<fork::Child> {
+    fork::start(c"lock-alarm", |parent| {
+        // Ctrl-C at a terminal must reach only the loop. This fails only for the leader of a group.
+        let _ = setsid();
+        let mut sending = Sending {
+            jobs,
+            job,
+            by_key: jobs.all.iter().map(|job| (&job.key, job)).collect(),
+            notification,
+            sender: options.sender,
+            is_retry,
+            command: AlarmCommand::new(options.has_prefix),
+        };
+        let is_about_hosts = matches!(notification.subject, Subject::Hosts(_));
+        let is_shared = is_about_hosts || !notification.messages().is_empty();
+        let shared = (options.may_log_in && is_shared).then(|| sending.send_once());
+        let has_store_failed = matches!(shared, Some(Err(_)));
+        let delivery = match shared {
+            Some(Ok(delivery)) => delivery,
+            // The job may have failed again. If not, the next poll raises the recovery once more.
+            _ if matches!(notification.subject, Subject::Job(Message::Recovery(_))) => Delivery::Needless,
+            // Time without the store does not count for the hosts. The next report raises the message again.
+            _ if is_about_hosts => Delivery::Needless,
+            // A second alarm does less harm than none.
+            _ => {
+                shared.and_then(Result::err).inspect(|error| sending.warn_of_repetition(&error.error));
+                sending.send(Review::default())
+            }
+        };
+        parent.send(&Receipt { delivery, has_store_failed });
+        sending.command.finish();
+    })
+}
+
+struct Sending<'a> {
+    jobs: &'a Jobs,
+    job: &'a Job,
+    by_key: BTreeMap<&'a Key, &'a Job>,
+    notification: &'a Notification,
+    sender: &'a Sender,
+    is_retry: bool,
+    command: AlarmCommand,
+}
+
+/// What the records say under the lock. By default, nothing is known.
+#[derive(Default)]
+struct Review {
+    at: Option<Timestamp>,
+    needless: BTreeSet<usize>,
+    /// The jobs that have succeeded since their alarms were raised.
+    succeeded: BTreeSet<Key>,
+}
+
+impl<'a> Sending<'a> {
+    /// Sends the notification under its lock, or without one that the store refuses. After an error, the command has not run.
+    fn send_once(&mut self) -> Result<Delivery, ExitError> {
+        log::set_max_level(log::LevelFilter::Error);
+        let settings = &self.jobs.settings;
+        let store = &*records::open_again(settings)?;
+        let lock = match &self.notification.subject {
+            Subject::Group(_) => self.lock_of_group(),
+            Subject::Hosts(notice) => notice.lock.clone(),
+            _ => Key::of_alarm(self.job.key.as_str().as_bytes()),
+        };
+        let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
+        let result = match retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT)) {
+            Ok(AcquireResult::Granted(_)) => {
+                let result = self.send_unless_sent(store);
+                // The lease ends by itself, too.
+                let _ = store.release(&lock, request.level, None, REQUEST_TIMEOUT);
+                result
+            }
+            Ok(_) => Ok(Delivery::Busy),
+            Err(error) if error.is_temporary() => Err(error),
+            Err(error) => self.send_unless_sent(store).inspect(|_| self.warn_of_repetition(&error)),
+        };
+        store.close();
+        Ok(result?)
+    }
+
+    const fn is_group(&self) -> bool {
+        matches!(self.notification.subject, Subject::Group(_))
+    }
+
+    /// Returns the lock for all groups with the alarm command of the job. The hosts may have found different jobs.
+    fn lock_of_group(&self) -> Key {
+        Key::of_alarm(self.job.notifier(false).unwrap_or_default().as_encoded_bytes())
+    }
+
+    /// Sends the messages that the records still call for, and notes them there.
+    fn send_unless_sent(&mut self, store: &dyn Store) -> Result<Delivery, StoreError> {
+        if let Subject::Hosts(notice) = &self.notification.subject {
+            return self.send_about_hosts(store, notice);
+        }
+        // Another host may be half-way through the marks of a group that has this job.
+        if matches!(self.notification.subject, Subject::Job(Message::Alarm(alarm)) if alarm.is_unstarted)
+            && let Ok(Some(lock)) = store.inspect_head(&self.lock_of_group())
+            && !lock.holders.is_empty()
+        {
+            return Ok(Delivery::Busy);
+        }
+        let review = self.review(store)?;
+        let sent = self.messages(&review).map(|(job, message)| {
+            (job.key.clone(), message.sent(review.at.unwrap_or_default(), self.notification.sequel(job)))
+        });
+        let sent: Vec<_> = sent.collect();
+        if sent.is_empty() {
+            return Ok(Delivery::Needless);
+        }
+        let delivery = self.send(review);
+        if matches!(delivery, Delivery::Sent { .. }) {
+            self.note(store, &sent);
+        }
+        Ok(delivery)
+    }
+
+    /// Sends a message about the hosts if their group still calls for it, and notes it in the record of its lock.
+    fn send_about_hosts(&mut self, store: &dyn Store, notice: &HostsNotice) -> Result<Delivery, StoreError> {
+        let HostsNotice { group, lock, message } = notice;
+        let keys = [Key::of_hosts(group), lock.clone()];
+        let (mut records, clocks) = retry(&self.jobs.settings, store, || records::read(store, &keys))?;
+        let now = clocks.store;
+        let sent = records.remove(1).map_or_default(|record| Shortage::stored(&record, now));
+        let Some(group) = HostGroup::of(&records.remove(0)?, now).filter(|group| message.is_needed(group, sent)) else {
+            return Ok(Delivery::Needless);
+        };
+        let delivery = self.run(hosts_text::of(&group, message.kind), Review { at: Some(now), ..Review::default() });
+        if matches!(delivery, Delivery::Sent { .. }) {
+            self.note(store, &[(lock.clone(), message.sent(now))]);
+        }
+        Ok(delivery)
+    }
+
+    /// Raises the marks of the messages that were `sent`.
+    fn note(&self, store: &dyn Store, sent: &[(Key, Sent)]) {
+        let results = change_each(&self.jobs.settings, store, sent, &|key, sent| {
+            sent.marks().try_for_each(|mark| store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).map(drop))
+        });
+        results.into_iter().find_map(Result::err).inspect(|error| self.warn_of_repetition(error));
+    }
+
+    /// Reads the records of the jobs. A record that cannot be read keeps its message.
+    fn review(&self, store: &dyn Store) -> Result<Review, StoreError> {
+        let mut review = Review::default();
+        let mut messages = self.notification.messages().iter().enumerate();
+        for keys in self.notification.keys.chunks(records::KEYS_AT_ONCE) {
+            let (records, clocks) = retry(&self.jobs.settings, store, || records::read(store, keys))?;
+            review.at = Some(clocks.store);
+            for (record, (index, message)) in records.iter().zip(&mut messages) {
+                let Ok(record) = record else { continue };
+                let Some(alarm) = self.by_key.get(&record.key).and_then(|job| job.alarm.as_ref()) else { continue };
+                let job = JobState::of(record, clocks.store).with_grace(alarm.rule.grace);
+                if !message.is_needed(job, self.is_retry) {
+                    review.needless.insert(index);
+                }
+                if matches!(message, Message::Alarm(_)) && message.has_succeeded(job) {
+                    review.succeeded.insert(record.key.clone());
+                }
+            }
+        }
+        Ok(review)
+    }
+
+    /// Returns the messages that are needed, unless their jobs have left the file.
+    fn messages(&self, review: &Review) -> impl Iterator<Item = (&'a Job, Message)> {
+        let all = self.notification.keys.iter().zip(self.notification.messages()).enumerate();
+        let needed = all.filter(|(index, _)| !review.needless.contains(index));
+        needed.filter_map(|(_, (key, message))| Some((*self.by_key.get(key)?, *message)))
+    }
+
+    fn warn_of_repetition(&self, error: &dyn Display) {
+        log_error!(AlarmFailed, "{} may come from several hosts: {error:#}", self.notification.name());
+    }
+
+    fn send(&mut self, review: Review) -> Delivery {
+        let text = if self.is_group() {
+            self.sender.of_group(&self.messages(&review).collect::<Vec<_>>(), &review.succeeded)
+        } else if review.succeeded.contains(&self.job.key) {
+            self.notification.text.clone().after_success()
+        } else {
+            self.notification.text.clone()
+        };
+        self.run(text, review)
+    }
+
+    fn run(&mut self, text: Text, review: Review) -> Delivery {
+        let text = if self.is_retry { Text::for_retry(text) } else { text };
+        match self.command.run(self.jobs, self.job, self.notification, &text) {
+            Ok(()) => Delivery::Sent { at: review.at, needless: review.needless },
+            Err(why) => Delivery::Failed(why),
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Writes what an alarm command or a recovery command gets on stdin, and its summary.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::ffi::OsStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::file::CrontabFile;
+use super::jobs::Job;
+use super::reload::Refusal;
+use crate::cli::args;
+use crate::config;
+use crate::job::{Alarm, Attempt, Calendar, JobState, Message, Reason, Sent};
+use crate::model::{Fence, Key, OwnerInfo};
+use crate::output;
+use crate::view::history::outcome_of;
+use crate::view::job_state::LastAttempt;
+use crate::view::messages::{self, MAX_NAMES, names, quote};
+
+/// How many bytes of a job's output an alarm has.
+pub(super) const MAX_OUTPUT: usize = 4 << 10;
+
+/// The loop that sends an alarm.
+pub(super) struct Sender {
+    host: String,
+    user: String,
+    /// The line of shell that starts `dlock cron` as this loop was started.
+    command: String,
+}
+
+/// The text of a notification. Each part but the summary has whole lines.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Text {
+    pub(super) summary: String,
+    facts: String,
+    pub(super) remedy: String,
+    pub(super) output: String,
+}
+
+impl Text {
+    pub(super) fn new(summary: &str, facts: &str) -> Self {
+        Self { summary: output::escape(&output::redact(summary)), facts: plain(facts), ..Self::default() }
+    }
+
+    /// Returns the input of the command.
+    pub(super) fn whole(&self) -> String {
+        let heading = if self.output.is_empty() { "" } else { "\nThe end of its output:\n" };
+        [&self.facts, &self.remedy, heading, &self.output].concat()
+    }
+
+    /// Returns the text of an alarm whose job has succeeded before the alarm could be sent.
+    pub(super) fn after_success(self) -> Self {
+        let summary = format!("{}, but has succeeded since", self.summary.replacen("' is ", "' was ", 1));
+        Self { summary, remedy: "The job has succeeded since.\n".into(), ..self }
+    }
+
+    /// Returns a text that gives a command no reason to fail again: it has only ASCII, and no output.
+    pub(super) fn for_retry(self) -> Self {
+        let ascii = |text: &str| -> String {
+            text.chars().map(|c| if c.is_ascii() { c.into() } else { c.escape_unicode().to_string() }).collect()
+        };
+        let hint = if self.output.is_empty() { "" } else { "The log of dlock cron has the job's output.\n" };
+        Self {
+            summary: ascii(&self.summary),
+            facts: ascii(&self.facts),
+            remedy: ascii(&self.remedy) + hint,
+            output: String::new(),
+        }
+    }
+}
+
+/// Returns what has happened to a job, where and when.
+pub(super) fn of_message(job: &Job, state: JobState, message: Message) -> Text {
+    match message {
+        Message::Alarm(alarm) => of_alarm(job, state, alarm),
+        Message::Recovery(sent) => of_recovery(job, state, sent),
+    }
+}
+
+fn of_alarm(job: &Job, state: JobState, alarm: Alarm) -> Text {
+    let key = &job.key;
+    let calendar = &job.timetable().calendar;
+    let why = match alarm.reason {
+        Reason::Attempts => "no attempt is left",
+        Reason::Window => "it is too late for a start",
+        Reason::Grace => "its grace is over",
+        Reason::Running => "its attempt still runs",
+    };
+    let mut lines = vec![format!("'{key}' has no success for {}, and {why}.", calendar.format(alarm.time))];
+    if alarm.due < alarm.time {
+        lines.push(format!("It has had no success since it was due at {}.", calendar.format(alarm.due)));
+    }
+    lines.extend(attempts(state, calendar, alarm));
+    if alarm.is_reminder {
+        lines.push("This is a reminder. The next one comes in a week.".into());
+    }
+    let still = if alarm.is_reminder { "still " } else { "" };
+    Text::new(&format!("'{key}' is {still}overdue"), &lines.join("\n"))
+}
+
+/// Returns the lines about the last failure, and about the last try if that is another one.
+fn attempts(state: JobState, calendar: &Calendar, alarm: Alarm) -> Vec<String> {
+    let name = |fence: Fence| match state.starts().filter(|starts| starts.fence == fence) {
+        Some(starts) => format!("Attempt {}", starts.count),
+        None => "An earlier attempt".into(),
+    };
+    let mut lines = Vec::new();
+    if let Some(end) = state.due_failure() {
+        let took = end.duration_of_run().map_or_default(|took| format!(" after {}", messages::span(took)));
+        let began = calendar.format(end.began());
+        let how = outcome_of(state.record, end);
+        lines.push(format!("{} began on {} at {began}, and has failed{took}: {how}.", name(end.fence), end.info.host));
+    }
+    if let Some(success) = state.success().filter(|success| alarm.is_unstarted && success.end.at >= alarm.due) {
+        lines.push(format!("Its run for an earlier time went on until {}.", calendar.format(success.end.at)));
+    }
+    match state.last_attempt().zip(LastAttempt::of(state)) {
+        Some((Attempt::Running(holder), LastAttempt { at, info, .. })) => {
+            lines.push(format!(
+                "{} began on {} at {}, and still runs.",
+                name(holder.fence),
+                info.host,
+                calendar.format(at)
+            ));
+        }
+        Some((Attempt::Refused(_), LastAttempt { at, info, words, .. })) if at >= alarm.due => {
+            lines.push(format!("The last try was on {} at {}: {words}.", info.host, calendar.format(at)));
+        }
+        _ if lines.is_empty() && alarm.is_unstarted => {
+            lines.push("No host has started it. The log of dlock cron may tell why.".into());
+        }
+        _ => {}
+    }
+    lines
+}
+
+fn of_recovery(job: &Job, state: JobState, sent: Sent) -> Text {
+    let key = &job.key;
+    let calendar = &job.timetable().calendar;
+    let (summary, how) = if let Some(success) = sent.success(state) {
+        let time = calendar.format(success.occurrence.time);
+        let (host, at) = (&success.end.info.host, calendar.format(success.end.at));
+        (format!("'{key}' has succeeded"), format!(" for {time}, on {host} at {at}"))
+    } else {
+        let how = state.last_dismissal().map(|it| format!(" by {} at {}", it.by.with_note(), calendar.format(it.at)));
+        (format!("'{key}' was dismissed"), how.unwrap_or_default())
+    };
+    let time = calendar.format(Message::Recovery(sent).time());
+    Text::new(&summary, &format!("{summary}{how}.\nThat ends its alarm for {time}."))
+}
+
+/// Returns the end of the `output` of a job, without secrets.
+pub(super) fn of_output(output: &[u8]) -> String {
+    // An alarm has more readers than a log, so this also hides the job's own secrets. In a longer text, all from a URL up to
+    // an '@' in a later line would count as a login.
+    let text = String::from_utf8_lossy(output);
+    let text = plain(&text.lines().map(|line| output::without_secrets(line) + "\n").collect::<String>());
+    let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_OUTPUT));
+    // The cut may have moved a tilde to the start of a line.
+    plain(&text[start..])
+}
+
+impl Sender {
+    pub(super) fn new(file: &CrontabFile, global: &args::Global) -> Self {
+        let word = |text: &OsStr| quote(&output::without_secrets(&text.to_string_lossy()));
+        // The jobs, and the paths in the file, may depend on the directory.
+        let mut words: Vec<String> =
+            env::current_dir().iter().map(|it| format!("cd {} &&", word(it.as_ref()))).collect();
+        words.push("dlock cron".into());
+        words.push(if file.is_stream() { "FILE".into() } else { word(file.path().as_ref()) });
+        for (flag, value) in
+            [("--store", &global.store), ("--store-file", &global.store_file), ("--config", &global.config)]
+        {
+            words.extend(value.as_ref().map(|value| format!("{flag} {}", word(value))));
+        }
+        let OwnerInfo { host, user, .. } = config::info(None, None);
+        Self { host, user, command: words.join(" ") }
+    }
+
+    /// Returns the lines that say what to do about a job.
+    pub(super) fn remedy(&self, key: &Key, reason: Reason) -> String {
+        let Self { host, user, command } = self;
+        let key = quote(key.as_str());
+        let stop = if reason == Reason::Running {
+            format!("To stop it, with DLOCK_STORE as for the crontab: dlock unlock {key}\n")
+        } else {
+            String::new()
+        };
+        plain(&format!(
+            "{stop}To run it again, as {user} on {host}: {command} --run {key}\n\
+             To give it up until its next time, with DLOCK_STORE as for the crontab: dlock dismiss {key}"
+        ))
+    }
+
+    /// Returns the text about overdue jobs that no host has started. Some may have `succeeded` since.
+    pub(super) fn of_group(&self, alarms: &[(&Job, Message)], succeeded: &BTreeSet<Key>) -> Text {
+        let Self { host, user, command } = self;
+        let count = messages::count(alarms.len() as u64, "job");
+        let summary = format!("{count} {} overdue without any attempt", if alarms.len() == 1 { "is" } else { "are" });
+        let shown = &alarms[..alarms.len().min(MAX_NAMES)];
+        let mut lines = vec![format!("{summary}:")];
+        for (job, message) in shown {
+            let news = if succeeded.contains(&job.key) { ", but it has succeeded by now" } else { "" };
+            lines.push(format!("  '{}' since {}{news}", job.key, job.timetable().calendar.format(message.time())));
+        }
+        if alarms.len() > shown.len() {
+            lines.push(format!("  and {} more, which 'dlock overdue' lists", alarms.len() - shown.len()));
+        }
+        let keys: Vec<String> = shown.iter().map(|(job, _)| quote(job.key.as_str())).collect();
+        lines.push(format!("To run one now, as {user} on {host}: {command} --run NAME"));
+        lines.push(format!(
+            "To give them up until their next times, with DLOCK_STORE as for the crontab: dlock dismiss {}",
+            keys.join(" ")
+        ));
+        Text::new(&summary, &lines.join("\n"))
+    }
+
+    /// Returns the text about a store that has failed for `span`.
+    pub(super) fn of_outage(&self, span: Duration, error: &str, due: &[Key]) -> Text {
+        let host = &self.host;
+        let facts = format!(
+            "dlock cron on {host} has not been able to use its store for {}: {error}\nJobs that are due: {}\n\
+             dlock keeps trying. Jobs that are still overdue afterwards get an alarm then.",
+            messages::span(span),
+            names(due)
+        );
+        Text::new(&format!("dlock cron on {host} cannot use its store"), &facts)
+    }
+
+    pub(super) fn of_ended_outage(&self) -> Text {
+        let summary = format!("dlock cron on {} can use its store again", self.host);
+        Text::new(&summary, &format!("{summary}.\n'dlock overdue' lists the jobs that have had no success since."))
+    }
+
+    /// Returns the text about jobs that the store has lost.
+    pub(super) fn of_loss(&self, lost: &[Key]) -> Text {
+        let Self { host, user, command } = self;
+        let summary = format!("dlock cron on {host} has found that its store has lost data");
+        let facts = format!(
+            "{summary}.\nJobs that the store has lost: {}\n\
+             They run again at their next times. Their last runs and their pauses may be missing, so see in the log whether they have done their work.\n\
+             To run one now, as {user} on {host}: {command} --run NAME",
+            names(lost)
+        );
+        Text::new(&summary, &facts)
+    }
+
+    /// Returns the text about a file that the loop cannot load.
+    pub(super) fn of_file(&self, refusal: &Refusal, kept: &[Key]) -> Text {
+        let Self { host, user, command } = self;
+        let outlook = if refusal.has_other_store {
+            "Do not restart dlock on this host alone: it would use the new store while other hosts use the old one, and each job \
+             would run twice. Change the store back, or stop dlock on all hosts before you start it again."
+                .into()
+        } else {
+            format!("dlock would not start with this file. To check it, as {user} on {host}: {command} --dry-run")
+        };
+        let summary = format!("dlock cron on {host} cannot load its crontab");
+        Text::new(
+            &summary,
+            &format!("{summary}: {}\nJobs that go on as before: {}\n{outlook}", refusal.why, names(kept)),
+        )
+    }
+
+    pub(super) fn of_mended_file(&self) -> Text {
+        let summary = format!("dlock cron on {} has loaded its crontab again", self.host);
+        Text::new(&summary, &format!("{summary}."))
+    }
+
+    /// Returns the text that tries the command in a `variable`.
+    pub(super) fn of_test(&self, variable: &str, keys: &[Key]) -> Text {
+        let Self { host, user, .. } = self;
+        let facts = format!(
+            "This is a test of {variable}, which {user} has started on {host}. It says nothing about the jobs.\n\
+             Jobs with this command: {}",
+            names(keys)
+        );
+        Text::new(&format!("a test of {variable} on {host}"), &facts)
+    }
+}
+
+/// Returns whole lines without secrets and control characters.
+fn plain(text: &str) -> String {
+    let mut plain = String::new();
+    for line in output::redact(text).lines() {
+        // mail(1) may take a line with a tilde for a command, and a dot for the end.
+        if line.starts_with('~') || line == "." {
+            plain.push(' ');
+        }
+        plain += &line.split('\t').map(output::escape).collect::<Vec<_>>().join("\t");
+        plain.push('\n');
+    }
+    plain
+}

@@ -1,0 +1,268 @@
+//! The alarms and recoveries of the loop: it collects them from its polls and from its own troubles.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::time::Duration;
+
+use super::alarm_process::{Delivery, SendOptions};
+use super::alarm_text::{Sender, Text};
+use super::job_process::AttemptResult;
+use super::jobs::{Job, Jobs, by_notifier};
+use super::notification::{Notification, Subject};
+use super::outage::Outages;
+use super::outbox::Outbox;
+use super::probe::Report;
+use super::reload::Refusal;
+use super::reporter::Reporter;
+use super::state::States;
+use super::tell::tell;
+use crate::codes::{MessageCode, log_error};
+use crate::holder::host_time;
+use crate::job::Message;
+use crate::model::{Fence, Key};
+use crate::os::clock::BootInstant;
+use crate::view::messages;
+
+/// How long the store may fail before that is an alarm.
+const LONG_OUTAGE: Duration = Duration::from_mins(5);
+
+/// When that alarm is repeated. A store may refuse some keys for good, and further jobs may join them.
+const REMINDER: Duration = Duration::from_hours(24);
+
+/// How long the loop looks for further lost or unstarted jobs, so that one alarm has them all.
+const SEARCH: Duration = Duration::from_secs(3);
+
+/// How many unstarted jobs get alarms of their own.
+const MAX_SINGLES: usize = 3;
+
+/// The alarms of all jobs that have one.
+pub(super) struct Alarms {
+    sender: Sender,
+    outbox: Outbox,
+    /// The end of the output of each job's last failed attempt on this host.
+    outputs: BTreeMap<Key, (Fence, String)>,
+    search: Option<Search>,
+    /// The delivered alarms about the store and the file that wait for their recoveries.
+    troubles: Vec<Notification>,
+    is_file_broken: bool,
+    /// Whether a process could not use the store, and no poll has succeeded since.
+    has_store_failed: bool,
+}
+
+/// The jobs that may share an alarm.
+struct Search {
+    lost: BTreeSet<Key>,
+    /// The overdue jobs without any attempt.
+    unstarted: BTreeMap<Key, Notification>,
+    end: BootInstant,
+}
+
+impl Alarms {
+    pub(super) fn new(sender: Sender) -> Self {
+        Self {
+            sender,
+            outbox: Outbox::default(),
+            outputs: BTreeMap::new(),
+            search: None,
+            troubles: Vec::new(),
+            is_file_broken: false,
+            has_store_failed: false,
+        }
+    }
+
+    /// Follows a file that was loaded again. `is_edit` tells that the user may have corrected a command.
+    pub(super) fn reload(&mut self, states: &States, is_edit: bool) {
+        self.outputs.retain(|key, _| states.contains_key(key));
+        self.is_file_broken = false;
+        if is_edit {
+            self.outbox.hurry();
+        }
+    }
+
+    pub(super) const fn is_file_broken(&self) -> bool {
+        self.is_file_broken
+    }
+
+    /// Takes the notifications that a report has raised. Such a report also shows that the store works.
+    pub(super) fn note_hosts(&mut self, notifications: Vec<Notification>) {
+        for notification in notifications {
+            self.has_store_failed = false;
+            self.outbox.post(notification);
+        }
+    }
+
+    /// Keeps the output of an attempt on this host, if that has failed.
+    pub(super) fn note_end(&mut self, job: &Job, attempt: AttemptResult) {
+        if let AttemptResult::Failed { fence, output } = attempt {
+            self.outputs.insert(job.key.clone(), (fence, output));
+        }
+    }
+
+    /// Takes the result of a poll. After the first sign of an alarm that jobs may share, the other jobs get a poll, too.
+    pub(super) fn learn(&mut self, key: &Key, Report { poll, text }: Report, states: &mut States) {
+        let Some(state) = states.get_mut(key) else { return };
+        let now = host_time();
+        self.has_store_failed = false;
+        let message = state.poller.learn(poll);
+        if poll.is_lost {
+            if self.search.as_ref().is_none_or(|search| search.lost.is_empty()) {
+                for state in states.values_mut() {
+                    state.poller.hurry();
+                }
+                self.search().end = BootInstant::now().after(SEARCH);
+            }
+            self.search().lost.insert(key.clone());
+        }
+        let Some((message, mut text)) = message.zip(text) else {
+            self.search.iter_mut().for_each(|search| drop(search.unstarted.remove(key)));
+            return;
+        };
+        let Message::Alarm(alarm) = message else {
+            return self.outbox.post(Notification::of_job(key.clone(), message, text));
+        };
+        if let Some((_, output)) = self.outputs.get(key).filter(|(fence, _)| Some(*fence) == alarm.failure) {
+            text.output.clone_from(output);
+        }
+        text.remedy = self.sender.remedy(key, alarm.reason);
+        let notification = Notification::of_job(key.clone(), message, text);
+        if !alarm.is_unstarted {
+            self.outbox.post(notification);
+        } else if !self.outbox.has_alarm_for(key) {
+            if self.search.is_none() {
+                states.values_mut().filter(|state| state.poller.is_due(now)).for_each(|state| state.poller.hurry());
+            }
+            self.search().unstarted.insert(key.clone(), notification);
+        }
+    }
+
+    fn search(&mut self) -> &mut Search {
+        let end = BootInstant::now().after(SEARCH);
+        self.search.get_or_insert_with(|| Search { lost: BTreeSet::new(), unstarted: BTreeMap::new(), end })
+    }
+
+    /// Raises the alarms about lost and unstarted jobs once the search for them is over. No probe must be running.
+    pub(super) fn end_search(&mut self, jobs: &Jobs) {
+        let Some(Search { lost, unstarted, .. }) = self.search.take_if(|search| search.end.left().is_zero()) else {
+            return;
+        };
+        if !lost.is_empty() {
+            let names = messages::names(&lost.iter().cloned().collect::<Vec<_>>());
+            log_error!(
+                RecordLost,
+                "the data of these jobs is gone or older than before, so check whether they have done their work: {names}"
+            );
+        }
+        for keys in by_notifier(jobs.all.iter().filter(|job| lost.contains(&job.key)), false).into_values() {
+            let text = self.sender.of_loss(&keys);
+            self.outbox.post(Notification::alarm(Subject::Loss, keys, text));
+        }
+        if unstarted.len() <= MAX_SINGLES {
+            return unstarted.into_values().for_each(|notification| self.outbox.post(notification));
+        }
+        for keys in jobs.by_audience(|job| unstarted.contains_key(&job.key)) {
+            if let [key] = &keys[..] {
+                self.outbox.post(unstarted[key].clone());
+                continue;
+            }
+            let messages = keys.iter().flat_map(|key| unstarted[key].messages()).copied().collect();
+            // The process writes the text, because it may leave out the jobs that another host has told of.
+            self.outbox.post(Notification::alarm(Subject::Group(messages), keys, Text::default()));
+        }
+    }
+
+    /// Raises the alarm about a file that the loop has refused, unless it has refused the last version, too.
+    pub(super) fn note_broken_file(&mut self, jobs: &Jobs, refusal: &Refusal) {
+        if !mem::replace(&mut self.is_file_broken, true) {
+            for keys in by_notifier(jobs.for_alarms().all.iter(), false).into_values() {
+                let text = self.sender.of_file(refusal, &keys);
+                self.outbox.post(Notification::alarm(Subject::File, keys, text));
+            }
+        }
+    }
+
+    /// Raises the alarm about each long outage that keeps a due job from its work.
+    pub(super) fn check_outages(&mut self, jobs: &Jobs, outages: &mut Outages, states: &States) {
+        let now = host_time();
+        for (kind, outage) in outages.iter_mut().filter(|(_, outage)| now.since(outage.since) >= LONG_OUTAGE) {
+            let is_kept_out = |job: &&Job| {
+                let state = &states[&job.key];
+                state.poller.is_due(now) && (kind.is_of_login() || state.trouble.as_ref() == Some(kind))
+            };
+            for (command, due) in by_notifier(jobs.all.iter().filter(is_kept_out), false) {
+                if outage.alarmed.get(command).is_none_or(|at| now.distance(*at) >= REMINDER) {
+                    outage.alarmed.insert(command.into(), now);
+                    let text = self.sender.of_outage(now.since(outage.since), &outage.message, &due);
+                    self.outbox.post(Notification::alarm(Subject::Store(kind.clone()), due, text));
+                }
+            }
+        }
+    }
+
+    /// Raises the recoveries for the troubles of this host that are over.
+    pub(super) fn check_recoveries(&mut self, jobs: &Jobs, outages: &Outages, states: &States) {
+        let has_trouble = |key: &Key| states.get(key).is_some_and(|state| state.trouble.is_some());
+        let is_over = |alarm: &mut Notification| match &alarm.subject {
+            // Another error may have taken the place of the first one.
+            Subject::Store(kind) => !outages.has(kind) && !alarm.keys.iter().any(has_trouble),
+            _ => !self.is_file_broken,
+        };
+        for alarm in self.troubles.extract_if(.., is_over) {
+            for keys in by_notifier(jobs.for_alarms().all.iter().filter(|job| alarm.keys.contains(&job.key)), true)
+                .into_values()
+            {
+                let is_file = matches!(alarm.subject, Subject::File);
+                let text = if is_file { self.sender.of_mended_file() } else { self.sender.of_ended_outage() };
+                self.outbox.post(Notification { subject: alarm.subject.clone(), is_recovery: true, keys, text });
+            }
+        }
+    }
+
+    /// Starts a process for each notification whose delay is over.
+    pub(super) fn send(&mut self, jobs: &Jobs, has_prefix: bool, may_log_in: bool) {
+        let may_log_in = may_log_in && !self.has_store_failed;
+        self.outbox.send(jobs.for_alarms(), SendOptions { sender: &self.sender, has_prefix, may_log_in });
+    }
+
+    /// Returns whether a notification is on its way.
+    pub(super) fn is_sending(&self) -> bool {
+        self.outbox.is_sending()
+    }
+
+    /// Logs the notifications that a loop which ends has not sent.
+    pub(super) fn log_unsent(&self) {
+        for notification in self.outbox.unsent() {
+            log_error!(AlarmFailed, "{} was not sent before the end", notification.name());
+        }
+    }
+
+    /// Takes the results of the processes.
+    pub(super) fn listen(&mut self, jobs: &Jobs, states: &mut States, reporter: &mut Reporter) {
+        self.outbox.listen(|notification, receipt| {
+            if receipt.has_store_failed
+                && let Some(state) = states.get_mut(&notification.keys[0])
+            {
+                // The polls tell when the store works again.
+                state.poller.hurry();
+                self.has_store_failed = true;
+            }
+            let Delivery::Sent { at, needless } = &receipt.delivery else { return };
+            tell(MessageCode::AlarmSent, &format!("{} is sent", notification.name()));
+            if let (Subject::Hosts(notice), Some(at)) = (&notification.subject, at) {
+                reporter.note_sent(notice, *at);
+            }
+            for (index, (key, message)) in notification.keys.iter().zip(notification.messages()).enumerate() {
+                if let Some(state) = states.get_mut(key).filter(|_| !needless.contains(&index)) {
+                    let sequel = notification.sequel(&jobs.all[state.index]);
+                    state.poller.note_sent(*message, sequel, *at, host_time());
+                }
+            }
+            if !notification.is_recovery && matches!(notification.subject, Subject::Store(_) | Subject::File) {
+                // A reminder may begin with another job.
+                let command = |alarm: &Notification| alarm.receiver(jobs.for_alarms()).map(|(_, command)| command);
+                self.troubles
+                    .retain(|old| old.reason() != notification.reason() || command(old) != command(notification));
+                self.troubles.push(notification.clone());
+            }
+        });
+    }
+}

@@ -1,0 +1,128 @@
+//! Forks a child of the loop that works with the loop's data, and sends its results over a channel.
+
+use std::ffi::CStr;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::{fmt, io};
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::prctl;
+use nix::sys::signal::Signal::{self, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
+use nix::unistd::{ForkResult, Pid};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::exit::{ExitStatus, catch_bugs};
+use crate::os::clock::BootInstant;
+use crate::os::{channel, signal, sys};
+
+/// The signals that the loop handles.
+pub(super) const SIGNALS: [Signal; 7] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGCHLD];
+
+/// A child, as the loop sees it.
+pub(super) struct Child {
+    pub(super) pid: Pid,
+    /// The channel, until the child has closed it.
+    channel: Option<OwnedFd>,
+}
+
+/// Why a child has sent no message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Failure {
+    Died,
+    Stuck,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Died { "its process has died" } else { "its process was stuck" })
+    }
+}
+
+/// The loop, as a child sees it.
+pub(super) struct Parent(OwnedFd);
+
+/// Forks a child with this `name`, which begins with `lock-`.
+pub(super) fn start(name: &CStr, work: impl FnOnce(&Parent)) -> io::Result<Child> {
+    let (channel, other_end) = channel::pair()?;
+    let forked = signal::with_signals_blocked(|| {
+        let forked = sys::fork()?;
+        if forked.is_child() {
+            // The handlers would wake the loop.
+            for signal in SIGNALS {
+                sys::restore_default(signal as i32);
+            }
+        }
+        Ok(forked)
+    })?;
+    if let ForkResult::Parent { child: pid } = forked {
+        return Ok(Child { pid, channel: Some(channel) });
+    }
+    drop(channel);
+    // These only change how the process is shown.
+    let _ = prctl::set_name(name);
+    sys::replace_arguments(&name.to_bytes()["lock-".len()..]);
+    catch_bugs(|| {
+        work(&Parent(other_end));
+        ExitStatus::OK
+    });
+    #[cfg(feature = "nfs")]
+    crate::store::nfs::end_helper();
+    sys::end_fork();
+}
+
+impl Parent {
+    pub(super) fn send(&self, message: &impl Serialize) {
+        // An error means that the loop no longer listens.
+        let _ = poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+        let _ = channel::send(&self.0, message, &[]);
+    }
+
+    /// Waits for a message. Returns `None` if the loop has gone.
+    pub(super) fn receive<T: DeserializeOwned>(&self) -> Option<T> {
+        channel::receive(&self.0).ok().flatten().map(|(message, _)| message)
+    }
+
+    /// Lets the kernel kill this process if the loop dies. If that fails, the process only ends later.
+    pub(super) fn share_fate() {
+        let _ = prctl::set_pdeathsig(Signal::SIGKILL);
+    }
+}
+
+impl Child {
+    /// Sends a message. If that fails, the child has died or is stuck, which the caller finds out anyway.
+    pub(super) fn send(&self, message: &impl Serialize) {
+        let _ = self.channel.as_ref().map(|channel| channel::send(channel, message, &[]));
+    }
+
+    pub(super) fn channel(&self) -> Option<BorrowedFd<'_>> {
+        self.channel.as_ref().map(OwnedFd::as_fd)
+    }
+
+    /// Returns the next message that has arrived.
+    pub(super) fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
+        let channel = self.channel.as_ref().filter(|channel| channel::is_ready(*channel))?;
+        let message = channel::receive(channel).ok().flatten().map(|(message, _)| message);
+        self.channel.take_if(|_| message.is_none());
+        message
+    }
+
+    /// Returns the only message of a child, or why there is none. Returns `None` while the child works, up to its `deadline`.
+    pub(super) fn outcome<T: DeserializeOwned>(&mut self, deadline: BootInstant) -> Option<Result<T, Failure>> {
+        if let Some(message) = self.receive() {
+            return Some(Ok(message));
+        }
+        if self.channel.is_none() {
+            return Some(Err(Failure::Died));
+        }
+        deadline.left().is_zero().then(|| {
+            self.kill();
+            Err(Failure::Stuck)
+        })
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.channel = None;
+        // The loop has not waited for this child yet, so the id is still its own.
+        let _ = sys::kill(self.pid, nix::libc::SIGKILL);
+    }
+}

@@ -1,0 +1,268 @@
+//! The process that the loop starts for a job: a `dlock run` that tells the loop what it finds, and logs its start and its end.
+//!
+//! Its stdin is a channel to the loop. Once the command runs, the process no longer depends on that.
+
+use std::ffi::{CStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::rc::Rc;
+
+use log::LevelFilter;
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use nix::unistd::{dup2_stdin, setsid};
+use serde::{Deserialize, Serialize};
+
+use super::alarm_text;
+use super::job_arguments::MARKER;
+use super::job_output::JobOutput;
+use super::jobs::{Job, Jobs};
+use super::outage::Trouble;
+use super::records::check_store;
+use super::tell::tell;
+use crate::cli::args;
+use crate::codes::{MessageCode, log_error};
+use crate::config;
+use crate::config::settings::Settings;
+use crate::exit::{ExitError, ExitStatus};
+use crate::holder::host_time;
+use crate::job::Finding;
+use crate::model::Fence;
+use crate::os::clock::BootInstant;
+use crate::os::{channel, forced_exit};
+use crate::output;
+use crate::run::{self, Plan, Run, RunReport, Stop, Supervision};
+use crate::view::messages;
+
+/// The signal by which the loop stops a command. The process forwards all others, as each run does.
+pub(super) const STOP_SIGNAL: Signal = Signal::SIGQUIT;
+
+/// The name of the process. `pkill dlock` thus reaches only the loop, which lets its jobs finish.
+const NAME: &CStr = c"lock-job";
+
+/// The message of the loop that follows the arguments. It has what no option can say.
+#[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+pub(super) struct Order {
+    /// The identity of the loop's store.
+    pub(super) store: String,
+    pub(super) zone: Option<String>,
+    /// The variables of the crontab. They must not change what dlock itself does.
+    pub(super) variables: Vec<(String, OsString)>,
+    /// The finding for which the loop has started the run.
+    pub(super) look: Option<Finding>,
+    pub(super) overlaps: bool,
+    pub(super) has_prefix: bool,
+    pub(super) has_alarm: bool,
+    pub(super) is_quiet: bool,
+}
+
+/// The only other message of the loop: the process must not start its command any more.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Halt;
+
+/// A message to the loop.
+#[derive(Serialize, Deserialize)]
+pub(super) enum News {
+    /// The command starts, unless the loop has sent [`Halt`] already.
+    Starting,
+    Found(Finding),
+    /// The attempt has ended as a success, and the command goes on without its key.
+    RanOn,
+    /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
+    Ended {
+        finding: Option<Finding>,
+        /// This is `None` if the command has not started.
+        attempt: Option<AttemptResult>,
+        trouble: Option<Trouble>,
+    },
+}
+
+/// How the command has ended.
+#[derive(Serialize, Deserialize)]
+pub(super) enum AttemptResult {
+    Succeeded,
+    Failed {
+        fence: Fence,
+        /// The end of its output, as an alarm shows it.
+        output: String,
+    },
+}
+
+struct JobProcess {
+    channel: Rc<OwnedFd>,
+    output: Option<JobOutput>,
+    /// When the command has started, and with which fence.
+    started: Option<(BootInstant, Fence)>,
+    /// The words about its scheduled time, such as ` for 2027-01-04T03:00:00Z`.
+    attempt: String,
+}
+
+impl Order {
+    pub(super) fn new(jobs: &Jobs, job: &Job) -> Self {
+        let variables = jobs.variables_of(job).into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let store = jobs.settings.store.value.identity();
+        Self {
+            store,
+            zone: job.zone.clone(),
+            variables,
+            look: None,
+            overlaps: job.overlaps(),
+            has_prefix: false,
+            has_alarm: job.alarm.is_some(),
+            is_quiet: false,
+        }
+    }
+
+    /// Returns the plan of the run with these arguments.
+    pub(super) fn plan(
+        self,
+        args: args::Run,
+        mut settings: Settings,
+        report: &mut RunReport,
+    ) -> Result<Plan, ExitError> {
+        check_store(&self.store, &settings.store.value.identity())?;
+        settings.time_zone = self.zone.as_deref().and_then(config::zone_of_crontab);
+        let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
+        Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), self.look, report)
+    }
+}
+
+/// Performs a run for the loop.
+pub(crate) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStatus, ExitError> {
+    let (mut process, order) = JobProcess::accept().map_err(|error| ExitError::os("cannot hear the loop", &error))?;
+    let key = args.key.to_string_lossy().into_owned();
+    output::set_job(&key);
+    let report_file = args.report.clone();
+    let mut trouble = None;
+    let mut failure = None;
+    let mut finding = None;
+    let mut has_run_on = false;
+    let result = run::with_report(report_file.as_deref(), key.as_ref(), |report| {
+        let result = process.perform(args, global, order, report);
+        let result = report.conclude(result);
+        trouble = result.as_ref().err().map(Trouble::of);
+        failure = result.as_ref().ok().and_then(|status| report.failure(*status));
+        has_run_on = report.has_run_on();
+        let has_failed = process.started.is_some() && failure.is_some();
+        finding = report.finding.map(|finding| if has_failed { finding.failed(host_time()) } else { finding });
+        result
+    });
+    // The loop reports an error of the store once for all jobs.
+    if let (Err(error), None) = (&result, &trouble) {
+        log::error!(code = MessageCode::from(error.code); "'{key}' has not started: {:#}", error.error);
+    }
+    let attempt = process.started.map(|(started, fence)| {
+        let took = messages::span(BootInstant::now().since(started));
+        process.output.iter_mut().for_each(JobOutput::flush);
+        // Several commands of the job may run at once.
+        let which =
+            if has_run_on { format!("; it had started{}, and has run on", process.attempt) } else { String::new() };
+        let Some(how) = failure else {
+            tell(MessageCode::JobSucceeded, &format!("'{key}' has succeeded after {took}{which}"));
+            return AttemptResult::Succeeded;
+        };
+        log_error!(JobFailed, "'{key}' has failed after {took}: {how}{which}");
+        let output = process.output.as_ref().map_or_default(|output| alarm_text::of_output(&output.tail()));
+        AttemptResult::Failed { fence, output }
+    });
+    process.end(finding, attempt, trouble);
+    Ok(ExitStatus::OK)
+}
+
+impl JobProcess {
+    /// Leaves the session of the loop, and reads its order.
+    fn accept() -> io::Result<(Self, Order)> {
+        // Ctrl-C at a terminal must reach only the loop.
+        setsid()?;
+        prctl::set_name(NAME)?;
+        let channel = io::stdin().as_fd().try_clone_to_owned()?;
+        dup2_stdin(File::open("/dev/null")?)?;
+        let (order, _) = channel::receive(&channel)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok((Self { channel: Rc::new(channel), output: None, started: None, attempt: String::new() }, order))
+    }
+
+    /// Takes the steps of a run.
+    fn perform(
+        &mut self,
+        args: args::Run,
+        global: &args::Global,
+        order: Order,
+        report: &mut RunReport,
+    ) -> Result<ExitStatus, Stop> {
+        let Order { overlaps, has_prefix, has_alarm, is_quiet, .. } = order;
+        let name = args.key.to_string_lossy().into_owned();
+        let mut plan = order.plan(args, Settings::from_args(global)?, report)?;
+        let mut supervision = if has_prefix || has_alarm {
+            let (output, supervision) =
+                JobOutput::capture(has_prefix.then(|| name.clone()), || Supervision::start(&plan))?;
+            self.output = Some(output);
+            supervision
+        } else {
+            Supervision::start(&plan)?
+        };
+        supervision.stop_on(STOP_SIGNAL);
+        if overlaps {
+            let channel = Rc::clone(&self.channel);
+            let message = format!("'{name}' runs on without its key");
+            plan.overlap = Some(Box::new(move || {
+                // A loop that has died needs no news.
+                let _ = channel::send(&channel, &News::RanOn, &[]);
+                tell(MessageCode::JobRunsOn, &message);
+            }));
+        }
+        let mut run = Run::open_with(plan, supervision, report)?;
+        run.step(Run::acquire)?;
+        run.step(Run::admit)?;
+        run.step(|_| self.prepare_start())?;
+        // So far the run was quiet, because the loop has printed the warnings about its line.
+        if !is_quiet {
+            log::set_max_level(log::max_level().max(LevelFilter::Warn));
+        }
+        run.step(Run::start)?;
+        self.started = Some((BootInstant::now(), run.fence()));
+        self.tell_loop(run.finding());
+        self.attempt = run.describe_attempt();
+        tell(MessageCode::JobStarted, &format!("'{name}' has started{}", self.attempt));
+        self.output.iter_mut().for_each(JobOutput::begin);
+        run.make_way();
+        Ok(run.finish())
+    }
+
+    /// Ends the run if the loop has been asked to end. A loop that has died asks for nothing.
+    ///
+    /// The loop sends [`Halt`] before it looks for [`News::Starting`]. So it never takes a command that starts for one that does not.
+    fn prepare_start(&mut self) -> Result<(), Stop> {
+        let _ = self.send(&News::Starting);
+        if channel::is_ready(&self.channel) && matches!(channel::receive(&self.channel), Ok(Some((Halt, _)))) {
+            return Err(Stop::Status(ExitStatus::OK));
+        }
+        Ok(self.output.as_mut().map_or(Ok(()), JobOutput::prepare)?)
+    }
+
+    /// Sends a message. That fails if the loop has died, which does no harm to a running job.
+    fn send(&self, news: &News) -> io::Result<()> {
+        channel::send(&self.channel, news, &[])
+    }
+
+    fn tell_loop(&self, finding: Option<Finding>) {
+        if let Some(finding) = finding {
+            let _ = self.send(&News::Found(finding));
+        }
+    }
+
+    /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
+    fn end(self, finding: Option<Finding>, attempt: Option<AttemptResult>, trouble: Option<Trouble>) {
+        if self.send(&News::Ended { finding, attempt, trouble: trouble.clone() }).is_err() {
+            trouble.inspect(|trouble| trouble.report(""));
+        }
+        drop(self.channel);
+        if let Some(output) = self.output {
+            // This process would never wait for the orphans of a daemon.
+            let _ = prctl::set_child_subreaper(false);
+            forced_exit::arm();
+            output.drain();
+        }
+    }
+}

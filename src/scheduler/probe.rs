@@ -1,0 +1,298 @@
+//! A child of the loop that looks at the records of several jobs. It is the first one to log in to a store that may refuse that.
+//!
+//! The child is a fork, so it has the jobs and their agendas. After its look, it stays to read the record of each due job again,
+//! just before the loop starts that job. Then it ends, and with it all connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::{io, thread};
+
+use serde::{Deserialize, Serialize};
+
+use super::alarm_text::{self, Text};
+use super::fork::{self, Parent};
+use super::jobs::{Job, Jobs};
+use super::outage::{Trouble, about_record};
+use super::records::{KEYS_AT_ONCE, open_again, read};
+use super::{competitors, look_log};
+use crate::connect::retry;
+use crate::exit::ExitError;
+use crate::holder::REQUEST_TIMEOUT;
+use crate::job::{Agenda, Clocks, Finding, JobState, Look, Poll, Polled, Poller, Repairs};
+use crate::model::{HostTime, JobNote, Key, MarkName, Record, Schedule};
+use crate::os::clock::jitter;
+use crate::store::{ErrorKind, Store, StoreError};
+
+/// A job for a probe.
+pub(super) struct Question<'a> {
+    pub(super) job: &'a Job,
+    /// This is `None` if the job needs only a poll.
+    pub(super) agenda: Option<Agenda>,
+    pub(super) poller: Poller,
+    /// Whether the last look or run had an error. The probe then tries a write, too, so that not each run fails at that.
+    pub(super) had_trouble: bool,
+}
+
+/// How the loop has been doing.
+#[derive(Clone, Copy)]
+pub(super) struct Health {
+    /// Whether no probe has opened the store yet, and printed the warnings about it.
+    pub(super) is_first: bool,
+    /// Whether the store is known to fail, so that a retry would only delay the answer.
+    pub(super) is_outage: bool,
+    /// Whether the store has refused the last login.
+    pub(super) was_refused: bool,
+}
+
+/// What a record means for its job, before the writes.
+struct Inspection<'a> {
+    question: &'a Question<'a>,
+    look: Option<Look>,
+    /// The schedule that the record had.
+    stored: Option<Box<Schedule>>,
+    repairs: Repairs,
+    /// A host that runs another command under the name of the job.
+    namesake: Option<String>,
+    report: Report,
+}
+
+/// The result of a poll, with the text of its message.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) poll: Poll,
+    pub(super) text: Option<Text>,
+}
+
+/// The answer for a job.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Found {
+    pub(super) key: Key,
+    pub(super) finding: Option<Finding>,
+    /// If the job gets a run, this is the last moment for that.
+    pub(super) ask_by: Option<HostTime>,
+    pub(super) report: Report,
+}
+
+/// A message of a probe.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// The store has accepted the login, and answers.
+    Connected,
+    Found(Box<Found>),
+    /// The record of this job cannot be read or written.
+    Failed(Key, Trouble),
+    /// Whether the job would still get a run. This follows [`Request::ReadAgain`].
+    StillDue {
+        key: Key,
+        asks: bool,
+    },
+    /// The probe has read all records once, or has given up. A trouble holds for all jobs that have had no message.
+    Finished(Option<Trouble>),
+}
+
+/// A message of the loop.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    ReadAgain(Vec<Key>),
+    End,
+}
+
+/// The work of a probe.
+#[derive(Clone, Copy)]
+struct Reading<'a> {
+    jobs: &'a Jobs,
+    store: &'a dyn Store,
+    parent: &'a Parent,
+}
+
+/// Forks a probe.
+pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::Result<fork::Child> {
+    fork::start(c"lock-probe", |parent| {
+        Parent::share_fate();
+        let finish = |result: Result<(), ExitError>| {
+            parent.send(&Answer::Finished(result.err().map(|error| Trouble::of(&error).of_probe())));
+        };
+        let level = log::max_level();
+        if !health.is_first {
+            log::set_max_level(log::LevelFilter::Error);
+        }
+        let store = match open_again(&jobs.settings) {
+            Ok(store) => store,
+            Err(error) => return finish(Err(error)),
+        };
+        let reading = Reading { jobs, store: &*store, parent };
+        // A write that gets no answer must not delay the jobs that are due.
+        thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, || reading.read_again(questions)) {
+            Ok(_) => finish(reading.look(questions, health, level)),
+            Err(error) => finish(Err(ExitError::os("cannot start a thread", &error))),
+        });
+        store.close();
+    })
+}
+
+impl<'a> Reading<'a> {
+    /// Reads all records, and logs at this `level` once the store answers. Jobs that need no write come first.
+    fn look(self, questions: &'a [Question], health: Health, level: log::LevelFilter) -> Result<(), ExitError> {
+        let Self { jobs, store, parent } = self;
+        // If it is the login that the store refuses, this is the only attempt at it.
+        if health.was_refused
+            && let Err(error) = store.ask_clock()
+            && error.kind() == ErrorKind::Refused
+        {
+            return Err(error.into());
+        }
+        let mut postponed = Vec::new();
+        for part in questions.chunks(KEYS_AT_ONCE) {
+            let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
+            let read = || read(store, &keys);
+            let (records, clocks) = if health.is_outage { read()? } else { retry(&jobs.settings, store, read)? };
+            log::set_max_level(level);
+            parent.send(&Answer::Connected);
+            let paused = paused_keys(store, part, &records, clocks);
+            for (question, record) in part.iter().zip(records) {
+                let key = &question.job.key;
+                match record.map(|record| Inspection::of(question, record, clocks, &paused, store, jobs)) {
+                    Ok(inspection) if inspection.is_urgent() => parent.send(&inspection.conclude()),
+                    Ok(inspection) => postponed.push(inspection),
+                    Err(error) => parent.send(&Answer::Failed(key.clone(), Trouble::of_record(key, error))),
+                }
+            }
+        }
+        self.write_all(postponed);
+        Ok(())
+    }
+
+    /// Reads the jobs that the loop is about to start, until it ends the probe. Another host may have started them meanwhile.
+    ///
+    /// This only saves runs. So a record that cannot be read gets its run, which reports the error.
+    fn read_again(self, questions: &[Question]) {
+        while let Some(Request::ReadAgain(keys)) = self.parent.receive() {
+            let found = read(self.store, &keys).ok();
+            for (index, key) in keys.into_iter().enumerate() {
+                let look = found.as_ref().and_then(|(records, clocks)| {
+                    let Question { job, agenda, .. } = questions.iter().find(|question| question.job.key == key)?;
+                    agenda.as_ref()?.look(&job.line, records[index].as_ref().ok()?, *clocks)
+                });
+                self.parent.send(&Answer::StillDue { key, asks: look.is_none_or(|look| look.asks) });
+            }
+        }
+    }
+
+    /// Makes the writes of these jobs, and answers for them.
+    fn write_all(self, mut postponed: Vec<Inspection>) {
+        let Self { store, parent, .. } = self;
+        // With a random order, no job is always behind one whose write fails.
+        postponed.sort_by_cached_key(|it| (it.ask_by().is_none(), jitter(REQUEST_TIMEOUT)));
+        // After a write has got no answer, all further writes to that server would take as long to fail.
+        let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
+        let mut refusing = BTreeSet::new();
+        for inspection in postponed {
+            let key = &inspection.question.job.key;
+            let server = store.connections().shard_of(key);
+            match failures.get(&server).cloned().map_or_else(|| inspection.write(store), Err) {
+                Ok(()) => parent.send(&inspection.conclude()),
+                Err(error) => {
+                    // One refusal may be about its key. A second one is rather about the server, and costs a connection.
+                    if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
+                        failures.insert(server, error.clone());
+                    }
+                    parent.send(&Answer::Failed(key.clone(), Trouble::of(&about_record(key, error))));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the paused keys among those of `--also`, for the jobs that are due and have an alarm.
+///
+/// A key that cannot be read counts as not paused. A needless alarm does less harm than none.
+fn paused_keys(
+    store: &dyn Store,
+    questions: &[Question],
+    records: &[Result<Record, StoreError>],
+    clocks: Clocks,
+) -> BTreeSet<Key> {
+    let mut keys = BTreeSet::new();
+    for (Question { job, .. }, record) in questions.iter().zip(records) {
+        let Ok(record) = record else { continue };
+        if job.alarm.is_some() && JobState::of(record, clocks.store).due().is_some_and(|due| due <= clocks.store) {
+            keys.extend(job.also.iter().cloned());
+        }
+    }
+    // A server that has just failed would delay the jobs of all other servers once more.
+    let server_of = |key: &Key| store.connections().shard_of(key);
+    let failed =
+        questions.iter().zip(records).filter(|(_, record)| record.as_ref().is_err_and(StoreError::is_temporary));
+    let silent: BTreeSet<String> = failed.filter_map(|(question, _)| server_of(&question.job.key)).collect();
+    keys.retain(|key| server_of(key).is_none_or(|server| !silent.contains(&server)));
+    if keys.is_empty() {
+        return keys;
+    }
+    let records = store.inspect_all(&Vec::from_iter(keys)).unwrap_or_default().into_iter().flatten().flatten();
+    records.filter(|record| record.pauses().next().is_some()).map(|record| record.key).collect()
+}
+
+impl<'a> Inspection<'a> {
+    fn of(
+        question: &'a Question,
+        mut record: Record,
+        clocks: Clocks,
+        paused: &BTreeSet<Key>,
+        store: &dyn Store,
+        jobs: &Jobs,
+    ) -> Self {
+        let Question { job, agenda, mut poller, .. } = *question;
+        let namesake = poller.find_namesake(&job.line, JobState::of(&record, clocks.store)).map(String::from);
+        let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
+        if let Some(look) = &mut look {
+            // After an error, the planned run reports it.
+            look.give_way_if(|| competitors::are_waiting(store, job, jobs).unwrap_or(true));
+        }
+        let stored = record.schedule.clone();
+        let has_paused_key = job.also.iter().any(|key| paused.contains(key));
+        let polled = Polled { line: &job.line, rule: job.alarm_rule(), clocks, look: look.as_ref(), has_paused_key };
+        let (poll, repairs) = poller.poll(polled, &mut record);
+        let text =
+            poll.message.map(|message| alarm_text::of_message(job, JobState::of(&record, clocks.store), message));
+        Self { question, look, stored, repairs, namesake, report: Report { poll, text } }
+    }
+
+    /// Returns the last moment for the run of the job, or `None` if it gets no run.
+    fn ask_by(&self) -> Option<HostTime> {
+        self.look.as_ref().filter(|look| look.asks).map(|look| look.ask_by)
+    }
+
+    /// Returns whether the answer needs no write, and is that of a poll or starts a run.
+    fn is_urgent(&self) -> bool {
+        let has_write =
+            self.repairs.schedule.is_some() || self.repairs.dismissal.is_some() || self.question.had_trouble;
+        !has_write && self.look.as_ref().is_none_or(|look| look.asks)
+    }
+
+    fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let key = &self.question.job.key;
+        if let Some(schedule) = &self.repairs.schedule {
+            store.set_schedule(key, schedule)?;
+        }
+        if let Some(dismissal) = &self.repairs.dismissal {
+            store.note_job(key, dismissal, REQUEST_TIMEOUT)?;
+        }
+        let needs_trial = self.question.had_trouble && self.repairs.schedule.is_none();
+        let trial = needs_trial.then(|| MarkName::WriteTest.at(store.now().micros()));
+        if let Some(mark) = self.look.as_ref().and_then(|look| look.mark.clone()).or(trial) {
+            store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
+        }
+        Ok(())
+    }
+
+    /// Logs what was found besides the work, and returns the answer.
+    fn conclude(self) -> Answer {
+        let ask_by = self.ask_by();
+        let Self { question: Question { job, .. }, look, stored, repairs, namesake, report } = self;
+        namesake.inspect(|host| look_log::log_namesake(job, host));
+        if let Some(replaced) = stored.filter(|_| repairs.schedule.is_some()) {
+            look_log::log_change(job, &replaced, look.as_ref());
+        }
+        look.as_ref().inspect(|look| look_log::log(job, look));
+        Answer::Found(Box::new(Found { key: job.key.clone(), finding: look.map(|look| look.finding), ask_by, report }))
+    }
+}

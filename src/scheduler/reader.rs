@@ -1,0 +1,319 @@
+//! Turns the lines of a crontab into lines of `dlock run`, and checks them as that verb would.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+
+use super::file::CrontabFile;
+use super::hosts_line::HostsLine;
+use super::job_options::{JobOptions, Purpose};
+use super::jobs::{Job, JobAlarm, Jobs};
+use super::slips::Slips;
+use super::user_column;
+use super::variables::{ALARM, OPTIONS, RECOVERY};
+use crate::cli::args;
+use crate::cli::parser::{GivenOption, JobParser};
+use crate::config::settings::Settings;
+use crate::config::{self, CRON_TZ, Overrides, RunOptions};
+use crate::crontab::{self, Crontab, Entry, Remark, Variable, spread};
+use crate::exit::{Code, ExitError, ExitStatus};
+use crate::job::{AlarmRule, Line, MARGIN, OnBusy, programs};
+use crate::model::Key;
+use crate::output::{self, Level};
+use crate::view::job_state;
+
+/// The most bytes in the variables of one job. They reach its command in two messages of limited size.
+const MAX_VARIABLES: usize = 16 << 10;
+
+/// What each variable adds to that besides its name and its value.
+const VARIABLE_OVERHEAD: usize = 8;
+
+/// What a crontab has turned out to be. Errors and warnings are in the order of their lines.
+pub(super) struct Reading {
+    /// The jobs without an error.
+    pub(super) jobs: Jobs,
+    /// Whether their store is known. If not, they have the default settings.
+    pub(super) has_store: bool,
+    pub(super) errors: Vec<Remark>,
+    pub(super) warnings: Vec<Remark>,
+    /// Whether the file names another store than the loaded jobs have. That is one of its errors.
+    pub(super) has_other_store: bool,
+}
+
+/// The state of the file at one line.
+struct Reader<'a> {
+    global: &'a args::Global,
+    settings: Settings,
+    parser: JobParser,
+    host: String,
+    variables: BTreeMap<&'a str, &'a OsStr>,
+    size_of_variables: usize,
+    /// The options of the last `DLOCK_OPTIONS`.
+    defaults: Vec<String>,
+    /// The line of each name.
+    names: BTreeMap<Key, usize>,
+    slips: Slips,
+}
+
+/// Returns the jobs in the `text` of a file, and its warnings, which are printed. If it has errors, prints those and returns the exit status.
+pub(super) fn load(file: &CrontabFile, text: &[u8], global: &args::Global) -> Result<(Jobs, Vec<Remark>), ExitStatus> {
+    let Reading { jobs, errors, warnings, .. } = read(&Crontab::parse(text), global, None);
+    file.report(&warnings, Level::Warn);
+    file.report(&errors, Level::Error);
+    if !errors.is_empty() {
+        return Err(Code::Config.into());
+    }
+    file.warn_of_readers(&jobs.overrides);
+    Ok((jobs, warnings))
+}
+
+/// Reads a crontab. After the first time, it must have the store of the `loaded` jobs.
+pub(super) fn read(crontab: &Crontab, global: &args::Global, loaded: Option<&Jobs>) -> Reading {
+    hide_secrets(crontab);
+    let mut errors = Vec::new();
+    let mut overrides = overrides(crontab, &mut errors);
+    // An editor may have commented out the whole file.
+    if let Some(loaded) = loaded.filter(|_| crontab.entries.is_empty() && !overrides.names_store()) {
+        overrides = loaded.overrides.clone();
+    }
+    let first_job = crontab.entries.first().map_or(usize::MAX, |entry| entry.line);
+    let first_override = crontab.variables.iter().find(|it| Overrides::includes(&it.name) && it.line < first_job);
+    let store_line = first_override.map_or(0, |variable| variable.line);
+    let found = find_store(global, &overrides, loaded).map_err(|why| errors.push(Remark::new(store_line, why))).ok();
+    let identity = |settings: &Settings| settings.store.value.identity();
+    let has_other_store = found.as_ref().zip(loaded).is_some_and(|(new, old)| identity(new) != identity(&old.settings));
+    if has_other_store {
+        let message = "the file names another store now; to change the store, stop dlock on all hosts first";
+        errors.push(Remark::new(store_line, message));
+    }
+    let has_store = found.is_some();
+    // Without a store, the other settings are unknown. The defaults still find most errors in the jobs.
+    let reader = Reader::new(global, found.unwrap_or_else(Settings::defaults));
+    Reading { has_store, has_other_store, ..reader.read(crontab, overrides, errors) }
+}
+
+/// Reads a crontab that need not name its store yet.
+pub(super) fn read_without_store(crontab: &Crontab, global: &args::Global) -> Reading {
+    hide_secrets(crontab);
+    let mut errors = Vec::new();
+    let overrides = overrides(crontab, &mut errors);
+    Reader::new(global, Settings::defaults()).read(crontab, overrides, errors)
+}
+
+fn hide_secrets(Crontab { entries, variables, .. }: &Crontab) {
+    let own_values = variables.iter().filter(|it| it.name.starts_with("DLOCK")).map(|it| it.value.clone());
+    let words = entries.iter().flat_map(|entry| &entry.words).map(OsString::from);
+    output::hide_command(&own_values.chain(words).collect::<Vec<_>>());
+}
+
+/// Returns the variables that name the store and the config file.
+fn overrides(crontab: &Crontab, errors: &mut Vec<Remark>) -> Overrides {
+    let first_job = crontab.entries.first().map_or(usize::MAX, |entry| entry.line);
+    let mut overrides = Overrides::default();
+    for Variable { line, name, value } in crontab.variables.iter().filter(|it| Overrides::includes(&it.name)) {
+        if *line > first_job {
+            errors.push(Remark::new(*line, format!("{name} holds for all jobs; set it once, before the first job")));
+            continue;
+        }
+        if memchr::memmem::find(value.as_bytes(), b" #").is_some() {
+            errors
+                .push(Remark::new(*line, "the text from '#' on is a part of the value; move it to a line of its own"));
+        }
+        overrides.set(name, value.clone());
+    }
+    overrides
+}
+
+/// Returns the settings with the store for a file that has these variables.
+fn find_store(global: &args::Global, overrides: &Overrides, loaded: Option<&Jobs>) -> Result<Settings, String> {
+    // The URL may have come from a pipe, which cannot be read again.
+    if let Some(loaded) = loaded.filter(|loaded| loaded.overrides == *overrides) {
+        return Ok(loaded.settings.clone());
+    }
+    let settings = Settings::with_variables(global, overrides).map_err(words)?;
+    if settings.has_default_store() {
+        return Err("no store is named, and with its default directory each host would run each job; write \
+                    'DLOCK_STORE=URL' before the first job, or 'DLOCK_STORE=file:DIR' for a single host"
+            .into());
+    }
+    Ok(settings)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn words(error: ExitError) -> String {
+    format!("{:#}", error.error)
+}
+
+impl<'a> Reader<'a> {
+    fn new(global: &'a args::Global, settings: Settings) -> Self {
+        Self {
+            global,
+            settings,
+            parser: JobParser::new(),
+            host: config::info(None, None).host,
+            variables: BTreeMap::new(),
+            size_of_variables: 0,
+            defaults: Vec::new(),
+            names: BTreeMap::new(),
+            slips: Slips::default(),
+        }
+    }
+
+    /// Reads the jobs and the variables. Their errors are added to the earlier `errors`.
+    fn read(mut self, crontab: &'a Crontab, overrides: Overrides, mut errors: Vec<Remark>) -> Reading {
+        let Crontab { entries, variables, .. } = crontab;
+        errors.extend(crontab.errors.iter().cloned());
+        let mut warnings = crontab.warnings.clone();
+        if crontab.is_commented_out {
+            warnings.push(Remark::new(0, "all jobs are commented out, so nothing runs"));
+        } else if entries.is_empty() && crontab.errors.is_empty() {
+            let message = "the file has no jobs; add a line such as '0 3 * * * COMMAND' below '# dlock: NAME'";
+            errors.push(Remark::new(0, message));
+        }
+        let mut unread = variables.iter().peekable();
+        let mut all = Vec::new();
+        for entry in entries {
+            while let Some(variable) = unread.next_if(|variable| variable.line < entry.line) {
+                errors.extend(self.set(variable).err());
+            }
+            errors.extend(user_column::error(entry, &self.variables));
+            match self.job(entry) {
+                Ok(job) => all.extend(job),
+                Err(messages) => errors.extend(messages.into_iter().map(|it| Remark::new(entry.name_line, it))),
+            }
+        }
+        errors.extend(unread.filter_map(|variable| self.set(variable).err()));
+        warnings.extend(self.slips.finish(variables, entries.last().map_or(usize::MAX, |entry| entry.line)));
+        let hosts = HostsLine::read(entries, variables, &mut warnings);
+        errors.sort();
+        errors.dedup();
+        warnings.sort();
+        let jobs = Jobs { settings: self.settings, overrides, all, variables: variables.clone(), hosts, former: None };
+        Reading { jobs, has_store: false, errors, warnings, has_other_store: false }
+    }
+
+    /// Lets a variable hold for the jobs below it.
+    fn set(&mut self, Variable { line, name, value }: &'a Variable) -> Result<(), Remark> {
+        let size = |value: &OsStr| name.len() + value.len() + VARIABLE_OVERHEAD;
+        let had_room = self.size_of_variables <= MAX_VARIABLES;
+        self.size_of_variables += size(value);
+        self.size_of_variables -= self.variables.insert(name, value).map_or(0, size);
+        let error = |message: String| Remark::new(*line, message);
+        if had_room && self.size_of_variables > MAX_VARIABLES {
+            return Err(error(format!("the variables take more than {MAX_VARIABLES} bytes; let the job read a file")));
+        }
+        if name == OPTIONS {
+            self.defaults.clear();
+            let words = crontab::split_words(value.as_bytes()).map_err(|why| error(why.into()))?;
+            self.defaults = self.parser.options(&words).map_err(error)?.iter().map(GivenOption::word).collect();
+        }
+        if name == CRON_TZ {
+            let zone = config::zone_of_crontab(&value.to_string_lossy());
+            if let Some(Err(failure)) = zone.map(|zone| config::load_zone(Some(&zone))) {
+                self.variables.remove(CRON_TZ);
+                return Err(error(words(failure)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the job of a line, or the errors in its name and its options. Returns `None` if the line has other errors.
+    fn job(&mut self, entry: &Entry) -> Result<Option<Job>, Vec<String>> {
+        let Some((name, own)) = entry.words.split_first() else { return Ok(None) };
+        let mut errors = Vec::new();
+        let key = self.key(name, entry.name_line).map_err(|error| errors.push(error)).ok();
+        let words: Vec<String> = self.defaults.iter().chain(own).map(|word| self.with_host(word)).collect();
+        let Ok(given) = self.parser.options(&words) else {
+            return Err([errors, self.parser.errors(&words)].concat());
+        };
+        // Stand-ins let the options be checked despite the other errors.
+        let key = key.unwrap_or_else(|| Key::parse("NAME").expect("it is a key"));
+        let schedule = spread::resolve(entry.schedule.as_deref().unwrap_or("@daily"), key.as_str());
+        let options = JobOptions::new(&schedule, given, self.global);
+        match options.and_then(|options| self.resolve(entry, key, options)) {
+            Ok(job) if errors.is_empty() => return Ok(entry.schedule.is_some().then_some(job)),
+            Ok(_) => {}
+            Err(error) => errors.push(error),
+        }
+        Err(errors)
+    }
+
+    /// Returns the key for the `name` in a `line`, unless an earlier job has it.
+    fn key(&mut self, name: &str, line: usize) -> Result<Key, String> {
+        let key = config::key(self.with_host(name).as_ref()).map_err(words)?;
+        match self.names.insert(key.clone(), line) {
+            Some(first) => Err(format!("the name '{key}' is in line {first}, too; give each job a name of its own")),
+            None => Ok(key),
+        }
+    }
+
+    /// Resolves the `options` of a job as `dlock run` would.
+    fn resolve(&mut self, entry: &Entry, key: Key, options: JobOptions) -> Result<Job, String> {
+        let command = [crontab::shell(&self.variables).into(), "-c".into(), entry.command.clone()];
+        let alarm = self.alarm(entry, &options).map_err(words)?;
+        let (run, _) = self.parser.parse(&options.arguments(&key, &command, Purpose::Check))?;
+
+        let mut settings = self.settings.clone();
+        let named_zone = self.variables.get(CRON_TZ).and_then(|zone| config::zone_of_crontab(&zone.to_string_lossy()));
+        settings.time_zone = named_zone.or(settings.time_zone);
+        let rule = config::job_rule(&run, &settings).map_err(words)?.expect("the line has a schedule");
+        self.slips.check_job(entry, &run, config::slips::of_run(&run, Some(&rule), self.global, &settings));
+        let retry_after = config::retry_after(&run).map_err(words)?;
+        let report = run.report.clone();
+        self.slips.check_retries(entry, &rule, retry_after);
+        let mut resolved = RunOptions::from_args(run, &settings).map_err(words)?;
+        resolved.request.details.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
+        let line = Line {
+            rule,
+            info: resolved.request.info(),
+            on_busy: OnBusy::GiveUp,
+            is_catch_up: false,
+            is_watched: false,
+            is_typed: false,
+            max_run: resolved.policy.max_run,
+            retry_after,
+            programs: None,
+            emptied_file: None,
+        };
+        let zone = settings.time_zone.map(|zone| zone.value);
+        Ok(Job {
+            key,
+            is_per_host: entry.words[0].contains("%H"),
+            also: resolved.also,
+            number: entry.line,
+            options,
+            command,
+            report,
+            zone,
+            line,
+            alarm,
+        })
+    }
+
+    /// Returns the alarm of a job, or `None` if it has no alarm command.
+    fn alarm(&mut self, entry: &Entry, options: &JobOptions) -> Result<Option<JobAlarm>, ExitError> {
+        let grace = job_state::grace(options.grace.as_deref())?.max(MARGIN);
+        let after = options.alarm_after.as_deref().map(|text| config::parse_duration("--alarm-after", text));
+        let after = after.transpose()?.unwrap_or_default();
+        let command_in = |name| self.variables.get(name).filter(|command| !command.is_empty()).map(OsString::from);
+        let recovery = command_in(RECOVERY);
+        let Some(command) = command_in(ALARM) else {
+            // An empty value turns the alarm off on purpose.
+            if !self.variables.contains_key(ALARM) {
+                let given = [
+                    ("'--grace'", options.grace.is_some()),
+                    ("'--alarm-after'", options.alarm_after.is_some()),
+                    (RECOVERY, recovery.is_some()),
+                ];
+                given.iter().filter(|(_, is_given)| *is_given).for_each(|(name, _)| self.slips.note_idle(entry, name));
+            }
+            return Ok(None);
+        };
+        let rule = AlarmRule { grace, after, has_recovery: recovery.is_some() };
+        Ok(Some(JobAlarm { command, recovery, rule }))
+    }
+
+    fn with_host(&self, word: &str) -> String {
+        word.replace("%H", &self.host)
+    }
+}
