@@ -110,16 +110,16 @@ pub(crate) fn open_store(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn 
     let timeout = settings.store_timeout.value.min(holder::REQUEST_TIMEOUT);
     // A store with an id exists. If its tables or its bucket are gone, a restore may be about to bring them back.
     let must_exist = settings.store_id.is_some() && settings.store.value.has_tables();
-    let store = settings.store.value.open(if must_exist { OpenMode::Look } else { mode }, timeout)?;
+    let store = crate::store::open(&settings.store.value, if must_exist { OpenMode::Look } else { mode }, timeout)?;
     if settings.store.value.directory().is_some() {
         return Ok(store);
     }
-    let url = settings.store.value.url().cloned();
+    let url = settings.store.value.clone();
     let settings = settings.clone();
     let identity = settings.store.value.identity();
     // A lock never moves to another store.
-    let read_url = move || settings.read_store_again().ok()?.url().filter(|url| url.identity() == identity).cloned();
-    Ok(Arc::new(RefreshingStore::opened_with(url, store, Box::new(read_url))))
+    let read_url = move || settings.read_store_again().ok().filter(|url| url.identity() == identity);
+    Ok(Arc::new(RefreshingStore::new(url, store, Box::new(read_url))))
 }
 
 /// Runs a request to the store. Retries it for `--store-timeout` while the store is unreachable.

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::pipe::is_process_specific;
 use crate::codes::log_warn;
-use crate::store::StoreAddress;
+use crate::store::StoreUrl;
 use crate::url_scheme::split_directory;
 
 /// Parses the URL of a store.
@@ -18,10 +18,10 @@ use crate::url_scheme::split_directory;
 ///
 /// # Errors
 /// The reason, without any part of the URL that may be a password.
-pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreAddress, String> {
+pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreUrl, String> {
     let Some((scheme, raw)) = split_directory(text.as_bytes()) else {
         let text = text.to_str().ok_or("the URL is not UTF-8")?;
-        return StoreAddress::parse(text, base).map_err(|error| error.to_string());
+        return StoreUrl::parse(text, base).map_err(|error| error.to_string());
     };
     let invalid = |why: &str| Err(format!("{why}; write the whole path and nothing else, as in '{scheme}/srv/locks'"));
     let trimmed = trim(raw);
@@ -48,11 +48,11 @@ pub(super) fn parse(text: &OsStr, source: &str, base: &Path) -> Result<StoreAddr
 }
 
 /// Returns the URL of a directory as it is written, without any checks.
-fn directory(scheme: &str, path: &[u8], base: &Path) -> Result<StoreAddress, String> {
+fn directory(scheme: &str, path: &[u8], base: &Path) -> Result<StoreUrl, String> {
     match str::from_utf8(path) {
-        Ok(path) => StoreAddress::parse(&format!("{scheme}{path}"), base).map_err(|error| error.to_string()),
+        Ok(path) => StoreUrl::parse(&format!("{scheme}{path}"), base).map_err(|error| error.to_string()),
         // The name of a directory need not be UTF-8.
-        Err(_) => StoreAddress::of_directory(scheme, base.join(OsStr::from_bytes(path)))
+        Err(_) => StoreUrl::of_directory(scheme, base.join(OsStr::from_bytes(path)))
             .ok_or_else(|| "the URL is not UTF-8".into()),
     }
 }
@@ -129,7 +129,7 @@ fn starts_specifier(rest: &str) -> bool {
 }
 
 /// Returns the directory that an environment variable names. It is checked like the directory of a `file:` URL.
-pub(super) fn from_variable(name: &str, value: &OsStr) -> Result<StoreAddress, String> {
+pub(super) fn from_variable(name: &str, value: &OsStr) -> Result<StoreUrl, String> {
     // With a home directory of '/', the path begins with two slashes.
     let slashes = value.as_bytes().iter().take_while(|byte| **byte == b'/').count();
     let mut text = OsString::from("file:");

@@ -5,7 +5,7 @@ use std::fs::{self, Metadata};
 use std::path::Path;
 
 use crate::codes::log_warn;
-use crate::store::StoreAddress;
+use crate::store::StoreUrl;
 
 /// The folders that hold only lock files.
 const LOCK_FOLDERS: [&str; 3] = ["/var/lock", "/run/lock", "/var/run/lock"];
@@ -17,7 +17,7 @@ const LOCK_SUFFIXES: [&str; 6] = [".lock", "-lock", "_lock", "/lock", ".lck", "l
 const MAX_LOCK_FILE_BYTES: u64 = 64;
 
 /// Warns if a key is the path of a lock file. Makes a system call only if the name looks like one.
-pub(crate) fn warn_of_lock_file(key: &OsStr, store: &StoreAddress) {
+pub(crate) fn warn_of_lock_file(key: &OsStr, store: &StoreUrl) {
     let Some(key) = key.to_str() else { return };
     let looks_like_one = LOCK_SUFFIXES.iter().any(|suffix| key.ends_with(suffix))
         || LOCK_FOLDERS.iter().any(|folder| Path::new(key).starts_with(folder));
@@ -27,7 +27,7 @@ pub(crate) fn warn_of_lock_file(key: &OsStr, store: &StoreAddress) {
 }
 
 /// Warns if a key is the path of the command or of its script, as in `flock "$0" "$0"`. Each spelling of it is another key.
-pub(crate) fn warn_of_own_path(key: &OsStr, command: &[OsString], store: &StoreAddress) {
+pub(crate) fn warn_of_own_path(key: &OsStr, command: &[OsString], store: &StoreUrl) {
     let Some(path) = key.to_str().filter(|key| key.contains('/')) else { return };
     let is_script = || {
         command.first().is_some_and(|shell| shell.to_string_lossy().ends_with("sh"))
@@ -39,7 +39,7 @@ pub(crate) fn warn_of_own_path(key: &OsStr, command: &[OsString], store: &StoreA
 }
 
 /// Returns whether a key is the path of such a file. The file may be on a silent NFS server, so `nfs:` goes by the name alone.
-fn names_file(key: &str, store: &StoreAddress, is_such: impl Fn(&Metadata) -> bool) -> bool {
+fn names_file(key: &str, store: &StoreUrl, is_such: impl Fn(&Metadata) -> bool) -> bool {
     if store.identity().starts_with("nfs:") {
         return key.starts_with('/') || key.starts_with("./");
     }

@@ -42,7 +42,7 @@ impl GuardPlan {
                 return Err(config(message));
             }
             // An enclosing run sets the variables to the store of its lock. The resource is on this machine.
-            settings.store = Setting::default(StoreUrl::File(default_directory()?.0).into());
+            settings.store = Setting::default(StoreUrl::File(default_directory()?.0));
         }
         let directory = settings.store.value.directory().map_or_default(PathBuf::from);
         let fence = match (guard.fence, env::var_os(FENCE_VARIABLE)) {

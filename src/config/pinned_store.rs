@@ -12,7 +12,7 @@ use super::origin::{Origin, Setting};
 use super::store::{self, StoreName, Variable};
 use crate::codes::log_warn;
 use crate::exit::ExitError;
-use crate::store::StoreAddress;
+use crate::store::StoreUrl;
 
 /// The mode bit that lets all users read a file.
 const OTHERS_READ: u32 = 0o004;
@@ -81,7 +81,7 @@ impl Files {
         named: Option<Setting<StoreName>>,
         current_dir: &Path,
         must_match_pin: bool,
-    ) -> Result<(Setting<StoreAddress>, [Variable; 4]), ExitError> {
+    ) -> Result<(Setting<StoreUrl>, [Variable; 4]), ExitError> {
         let is_unnamed = named.is_none() && self.read.as_ref().is_none_or(|file| file.store.is_none());
         let pinning_file = self.pinning_file();
         let fallback = self.machine.as_ref().filter(|_| self.is_store_of_machine);

@@ -10,7 +10,7 @@ use super::pinned_store::Files;
 use super::{Origin, Overrides, Setting, config, config_file, duration, flag, store, store_id, time_zone, variables};
 use crate::cli::args;
 use crate::exit::ExitError;
-use crate::store::{StoreAddress, StoreUrl};
+use crate::store::StoreUrl;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -18,7 +18,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub(crate) struct Settings {
     /// The store.
-    pub(crate) store: Setting<StoreAddress>,
+    pub(crate) store: Setting<StoreUrl>,
     /// The variables that pass the store and the config file on to the command. A variable without a value is removed
     /// from its environment.
     pub(crate) handed_on: [(&'static str, Option<OsString>); 4],
@@ -61,7 +61,7 @@ impl Settings {
     /// Returns the settings without any flag, variable or file, to check options when the real ones have an error.
     pub(crate) fn defaults() -> Self {
         Self {
-            store: Setting::default(StoreUrl::File("/".into()).into()),
+            store: Setting::default(StoreUrl::File("/".into())),
             handed_on: [(); 4].map(|()| ("", None)),
             store_timeout: Setting::default(STORE_TIMEOUT),
             config: None,
@@ -138,7 +138,7 @@ impl Settings {
     ///
     /// # Errors
     /// An [`ExitError`] with code 78 if a file cannot be read or is invalid.
-    pub(crate) fn read_store_again(&self) -> Result<StoreAddress, ExitError> {
+    pub(crate) fn read_store_again(&self) -> Result<StoreUrl, ExitError> {
         let mut url = store::read_again(&self.handed_on)?;
         if let Some(resolved) = self.store.value.resolved(false) {
             url.inherit(&resolved);

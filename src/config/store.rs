@@ -12,7 +12,7 @@ use super::spelling::hint;
 use super::{Overrides, absolute, config, directory, pipe, secret_file};
 use crate::cli::args;
 use crate::exit::ExitError;
-use crate::store::{StoreAddress, StoreUrl};
+use crate::store::StoreUrl;
 
 /// The variables that name the store: by its URL or name, or by a file that holds the URL.
 pub(super) const URL_VARIABLE: &str = "DLOCK_STORE";
@@ -24,7 +24,7 @@ pub(super) const FILE_VARIABLE: &str = "DLOCK_STORE_FILE";
 /// the inherited one.
 pub(super) const DEFAULT_VARIABLE: &str = "DLOCK_STORE_DEFAULT";
 
-/// The variable with the server that an enclosing run has found for its URL; see [`StoreAddress::resolved`].
+/// The variable with the server that an enclosing run has found for its URL; see [`StoreUrl::resolved`].
 const RESOLVED_VARIABLE: &str = "DLOCK_RESOLVED";
 
 /// The way in which a flag or a variable names the store.
@@ -59,7 +59,7 @@ pub(super) fn find(
     named: Option<Setting<StoreName>>,
     file: Option<&File>,
     current_dir: &Path,
-) -> Result<(Setting<StoreAddress>, [Variable; 2]), ExitError> {
+) -> Result<(Setting<StoreUrl>, [Variable; 2]), ExitError> {
     let (mut value, from, text, url_file) = match (named, file) {
         (Some(Setting { value: StoreName::File(path), from }), _) => {
             let path = current_dir.join(path);
@@ -90,7 +90,7 @@ pub(super) fn find(
             )));
         }
         (None, _) => {
-            let url = StoreAddress::from(StoreUrl::File(default_directory()?.0));
+            let url = StoreUrl::File(default_directory()?.0);
             (url.clone(), Origin::Default, Some(url.text()), None)
         }
     };
@@ -100,14 +100,14 @@ pub(super) fn find(
 }
 
 /// Returns the variable with the place of this store, and after it the places of the enclosing runs.
-pub(super) fn inheritable_place(url: &StoreAddress, for_command: &[Variable]) -> Variable {
+pub(super) fn inheritable_place(url: &StoreUrl, for_command: &[Variable]) -> Variable {
     let is_rewritten = for_command.contains(&(URL_VARIABLE, Some(url.text())));
     let lines: Vec<String> = url.resolved(is_rewritten).into_iter().chain(env::var(RESOLVED_VARIABLE)).collect();
     (RESOLVED_VARIABLE, (!lines.is_empty()).then(|| lines.join("\n").into()))
 }
 
 /// Keeps a store in the place that an enclosing run has found for it, unless a flag names it anew.
-fn inherit(url: &mut StoreAddress, from: &Origin) {
+fn inherit(url: &mut StoreUrl, from: &Origin) {
     if !matches!(from, Origin::Flag(_))
         && let Ok(resolved) = env::var(RESOLVED_VARIABLE)
     {
@@ -119,7 +119,7 @@ fn inherit(url: &mut StoreAddress, from: &Origin) {
 ///
 /// # Errors
 /// An [`ExitError`] with code 78 if a file cannot be read or is invalid.
-pub(super) fn read_again(for_command: &[Variable]) -> Result<StoreAddress, ExitError> {
+pub(super) fn read_again(for_command: &[Variable]) -> Result<StoreUrl, ExitError> {
     let value = |name| for_command.iter().find(|variable| variable.0 == name).and_then(|(_, value)| value.as_deref());
     if let Some(path) = value(FILE_VARIABLE) {
         return from_file(Path::new(path));
@@ -139,7 +139,7 @@ pub(super) fn read_again(for_command: &[Variable]) -> Result<StoreAddress, ExitE
 }
 
 /// Returns the default store of a config file.
-fn from_config(file: &File) -> Result<StoreAddress, ExitError> {
+fn from_config(file: &File) -> Result<StoreUrl, ExitError> {
     let store = file.store.as_ref().ok_or_else(|| config(format!("'{}' names no store", file.path.value.display())))?;
     Ok(resolve(OsStr::new(&store.value), &file.location(store), Some(file), &file.folder())?.0)
 }
@@ -148,7 +148,7 @@ fn from_config(file: &File) -> Result<StoreAddress, ExitError> {
 ///
 /// # Errors
 /// An [`ExitError`] with code 78 if it is another store.
-pub(super) fn check_pin(pin: &File, store: &Setting<StoreAddress>) -> Result<(), ExitError> {
+pub(super) fn check_pin(pin: &File, store: &Setting<StoreUrl>) -> Result<(), ExitError> {
     let mut pinned = from_config(pin)?;
     inherit(&mut pinned, &store.from);
     if pinned.identity() == store.value.identity() {
@@ -218,7 +218,7 @@ fn default_owner(url: &OsStr) -> Option<String> {
 }
 
 /// Returns the variable that marks `text` as the default store of this user, if it is.
-pub(super) fn inheritable_default(store: &Setting<StoreAddress>, text: Option<&OsStr>) -> Variable {
+pub(super) fn inheritable_default(store: &Setting<StoreUrl>, text: Option<&OsStr>) -> Variable {
     let text = text.and_then(OsStr::to_str).filter(|text| match &store.from {
         Origin::Default => true,
         Origin::Variable(URL_VARIABLE) => default_owner(OsStr::new(text)).is_some(),
@@ -236,7 +236,7 @@ pub(super) fn is_url(path: &OsStr) -> bool {
 /// Returns the store that a URL or a name means, and whether it was a name.
 ///
 /// Errors begin with `source`, the place of the text. Relative paths start at `base`.
-fn resolve(text: &OsStr, source: &str, file: Option<&File>, base: &Path) -> Result<(StoreAddress, bool), ExitError> {
+fn resolve(text: &OsStr, source: &str, file: Option<&File>, base: &Path) -> Result<(StoreUrl, bool), ExitError> {
     let read = file;
     let file = file.filter(|file| !file.stores.is_empty());
     if let (Some(name), Some(file)) = (text.to_str().filter(|text| is_name(text)), file) {
@@ -254,7 +254,7 @@ fn resolve(text: &OsStr, source: &str, file: Option<&File>, base: &Path) -> Resu
 }
 
 /// Returns the store that the config file calls `name`.
-fn by_name(name: &str, source: &str, file: &File) -> Result<StoreAddress, ExitError> {
+fn by_name(name: &str, source: &str, file: &File) -> Result<StoreUrl, ExitError> {
     let Some(line) = file.stores.get(name) else {
         let hint = hint(name, file.stores.keys().map(String::as_str));
         let path = file.path.value.display();
@@ -279,7 +279,7 @@ fn by_name(name: &str, source: &str, file: &File) -> Result<StoreAddress, ExitEr
 ///
 /// Relative paths in the URL start at [`pipe::base_folder`]. They mean the same to the command, whatever its working
 /// directory is.
-fn from_file(file: &Path) -> Result<StoreAddress, ExitError> {
+fn from_file(file: &Path) -> Result<StoreUrl, ExitError> {
     let text = secret_file::read(file).map_err(|error| {
         secret_file::read_error(&format!("cannot read the store's URL from '{}'", file.display()), &error)
     })?;

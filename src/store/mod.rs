@@ -49,7 +49,6 @@ pub(crate) use self::api::{diagnosis, parallel, retry};
 pub use self::redis::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]
 pub use self::redis::ring::{Connect, KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
-pub(crate) use self::registry::address::StoreAddress;
 pub use self::registry::fresh_credentials::{ReadUrl, RefreshingStore};
 pub use self::registry::open::{OpenMode, open, open_guards};
 pub use self::registry::url::{InvalidUrl, StoreUrl};

@@ -138,7 +138,7 @@ const URLS_0_4_0: &[(&str, &str)] = &[
     ("k8s://?kubeconfig=config&context=u@k", "kubernetes://other?server=https://k.example:6443&prefix=dlock"),
 ];
 
-/// The scheme that version 0.5.0 has added. `StoreUrl` lacks it, so only the binary tells the identity.
+/// The scheme that version 0.5.0 has added.
 #[cfg(feature = "nfs")]
 const URLS_0_5_0: &[(&str, &str)] = &[
     ("nfs:/here/locks", "nfs:/here/locks"),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The directory of `nfs:DIR`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NfsAddress {
+pub struct NfsAddress {
     pub(super) path: PathBuf,
     /// Whether `dlock setup` may make the store on a local file system.
     pub(crate) may_be_local: bool,
@@ -16,6 +16,10 @@ impl NfsAddress {
     /// Returns the address of a path. Links stay as they are, because the server may be silent.
     pub(in crate::store) fn new(path: &Path) -> Self {
         Self { path: path.components().collect(), may_be_local: false }
+    }
+
+    pub(in crate::store) fn identity(&self) -> String {
+        self.to_string()
     }
 
     pub(in crate::store) fn text(&self) -> OsString {

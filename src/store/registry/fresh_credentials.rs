@@ -36,19 +36,14 @@ pub struct RefreshingStore {
     has_answered: AtomicBool,
     /// Whether the store has refused the present credentials.
     was_refused: AtomicBool,
-    /// The URL with the present credentials, if it is known.
-    url: Mutex<Option<StoreUrl>>,
+    /// The URL with the present credentials.
+    url: Mutex<StoreUrl>,
     read_url: ReadUrl,
 }
 
 impl RefreshingStore {
-    /// Creates a store that passes all requests on to `store`.
-    pub fn new(store: Arc<dyn Store>, read_url: ReadUrl) -> Self {
-        Self::opened_with(None, store, read_url)
-    }
-
-    /// Does the same for a store that has the credentials of `url`.
-    pub(crate) fn opened_with(url: Option<StoreUrl>, store: Arc<dyn Store>, read_url: ReadUrl) -> Self {
+    /// Creates a store that passes all requests on to `store`, which has the credentials of `url`.
+    pub(crate) fn new(url: StoreUrl, store: Arc<dyn Store>, read_url: ReadUrl) -> Self {
         let [has_answered, was_refused] = [false; 2].map(AtomicBool::new);
         Self { store, has_answered, was_refused, url: Mutex::new(url), read_url }
     }
@@ -103,7 +98,7 @@ impl RefreshingStore {
             return false;
         }
         let Some(url) = (self.read_url)() else { return false };
-        let is_other_url = lock(&self.url).as_ref() != Some(&url);
+        let is_other_url = *lock(&self.url) != url;
         let has_changed = is_other_url || has_any_file_changed() || is_rejected && finds_own_credentials(&url);
         if has_changed {
             self.use_credentials(&url);
@@ -140,7 +135,7 @@ impl Store for RefreshingStore {
 
     fn use_credentials(&self, url: &StoreUrl) {
         self.store.use_credentials(url);
-        *lock(&self.url) = Some(url.clone());
+        *lock(&self.url) = url.clone();
     }
 
     fn capabilities(&self) -> Capabilities {

@@ -1,6 +1,5 @@
 //! The one place that knows all kinds of stores: it parses their URLs and opens them.
 
-pub(super) mod address;
 pub(super) mod fresh_credentials;
 pub(super) mod open;
 pub(super) mod scheme;

@@ -16,6 +16,8 @@ use crate::store::NatsBackend;
 use crate::store::PostgresBackend;
 #[cfg(feature = "s3")]
 use crate::store::S3Backend;
+#[cfg(feature = "nfs")]
+use crate::store::nfs::NfsBackend;
 #[cfg(feature = "redis")]
 use crate::store::{Address, ErrorKind, Node, NodeList, Quorum, RedisStore, Ring, ServerList, Voter};
 use crate::store::{FileBackend, RecordStore, Store, StoreError, StoreUrl};
@@ -40,6 +42,8 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
     let may_create = mode == OpenMode::Lock;
     Ok(match url {
         StoreUrl::File(path) => Arc::new(RecordStore::new(FileBackend::open(path, may_create)?)),
+        #[cfg(feature = "nfs")]
+        StoreUrl::Nfs(address) => Arc::new(RecordStore::new(NfsBackend::new(address, timeout))),
         #[cfg(feature = "redis")]
         StoreUrl::Redis(address) if may_create => Arc::new(RedisStore::new(address, timeout)),
         #[cfg(feature = "redis")]

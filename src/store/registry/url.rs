@@ -1,4 +1,6 @@
-//! Parses the URLs of the stores that version 0.4.0 has. Later stores are in [`super::address`].
+//! Parses the URL of any store.
+//!
+//! A new backend needs a variant here, and an arm in [`StoreUrl::parse`] and [`open()`](super::open::open).
 
 use std::ffi::OsString;
 use std::fmt;
@@ -17,6 +19,8 @@ use crate::store::NatsAddress;
 use crate::store::PostgresAddress;
 #[cfg(feature = "s3")]
 use crate::store::S3Address;
+#[cfg(feature = "nfs")]
+use crate::store::nfs::NfsAddress;
 #[cfg(feature = "redis")]
 use crate::store::{Address, ServerList};
 use crate::url_scheme::{self, Backend, Scheme};
@@ -29,6 +33,9 @@ const MAX_KIB: usize = 32;
 pub enum StoreUrl {
     /// `file:DIR`: a directory on this machine.
     File(PathBuf),
+    /// `nfs:DIR`: a directory that many hosts share.
+    #[cfg(feature = "nfs")]
+    Nfs(NfsAddress),
     /// `redis://…`: a Redis or Valkey server, a cluster, or servers with Sentinel.
     #[cfg(feature = "redis")]
     Redis(Box<Address>),
@@ -67,6 +74,8 @@ macro_rules! match_url {
     ($url:expr, $path:ident => $of_path:expr, $address:ident => $of_address:expr) => {
         match $url {
             StoreUrl::File($path) => $of_path,
+            #[cfg(feature = "nfs")]
+            StoreUrl::Nfs($address) => $of_address,
             #[cfg(feature = "redis")]
             StoreUrl::Redis($address) => $of_address,
             #[cfg(feature = "redis")]
@@ -93,10 +102,14 @@ impl StoreUrl {
     /// # Errors
     /// [`InvalidUrl`] says what is wrong. It does not repeat any part that may be a password.
     pub fn parse(typed: &str, here: &Path) -> Result<Self, InvalidUrl> {
+        let text = &*url_scheme::canonical(typed);
+        #[cfg(feature = "nfs")]
+        if let Some(rest) = text.strip_prefix("nfs:") {
+            return Ok(Self::Nfs(NfsAddress::new(&here.join(mounted_directory(rest)?))));
+        }
         if typed.len() > MAX_KIB << 10 {
             return Err(InvalidUrl(format!("it is longer than {MAX_KIB} KiB; give only the URL of a store")));
         }
-        let text = &*url_scheme::canonical(typed);
         let Some((scheme, rest)) = text.split_once(':') else { return Err(InvalidUrl(scheme::missing_scheme(text))) };
         if scheme == "file" {
             return Ok(Self::File(here.join(directory(scheme, rest)?)));
@@ -133,11 +146,17 @@ impl StoreUrl {
             Some(Backend::Mysql) => on_server(scheme, Self::Mysql, MysqlAddress::parse(text, here)),
             #[cfg(feature = "nats")]
             Some(Backend::Nats) => on_server(scheme, Self::Nats, NatsAddress::parse(text, here)),
-            #[cfg(feature = "nfs")]
-            None if scheme == "nfs" => {
-                Err(InvalidUrl("'nfs:' is newer than the types of this program; use the dlock command".into()))
-            }
             _ => Err(InvalidUrl(scheme::unknown_scheme(scheme, rest))),
+        }
+    }
+
+    /// Returns the store in a directory, or `None` if this build lacks the `scheme`.
+    pub(crate) fn of_directory(scheme: &str, path: PathBuf) -> Option<Self> {
+        match scheme {
+            "file:" => Some(Self::File(path)),
+            #[cfg(feature = "nfs")]
+            "nfs:" => Some(Self::Nfs(NfsAddress::new(&path))),
+            _ => None,
         }
     }
 
@@ -193,6 +212,86 @@ impl StoreUrl {
             text
         }, address => address.text().into())
     }
+
+    /// Lets `dlock setup` make an `nfs:` store on a local file system. Returns `false` for other stores.
+    pub(crate) const fn allow_local(&mut self) -> bool {
+        match self {
+            #[cfg(feature = "nfs")]
+            Self::Nfs(address) => {
+                address.may_be_local = true;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the first lock creates tables or a bucket.
+    pub(crate) fn has_tables(&self) -> bool {
+        let scheme = self.identity().split(':').next().and_then(Scheme::named);
+        scheme.is_some_and(|scheme| matches!(scheme.backend, Backend::Postgres | Backend::Mysql | Backend::Nats))
+    }
+
+    /// Returns a URL for each host, if the URL names several that should all lead to the same records.
+    pub(crate) fn each_host(&self) -> Vec<Self> {
+        let urls: Vec<Self> = match self {
+            #[cfg(feature = "redis")]
+            Self::Redis(address) => address.each_host().into_iter().map(Box::new).map(Self::Redis).collect(),
+            #[cfg(feature = "postgres")]
+            Self::Postgres(address) => address.each_host().into_iter().map(Box::new).map(Self::Postgres).collect(),
+            #[cfg(feature = "mysql")]
+            Self::Mysql(address) => address.each_host().into_iter().map(Box::new).map(Self::Mysql).collect(),
+            #[cfg(feature = "nats")]
+            Self::Nats(address) => address.each_host().into_iter().map(Box::new).map(Self::Nats).collect(),
+            #[cfg(feature = "etcd")]
+            Self::Etcd(address) => address.each_host().into_iter().map(Box::new).map(Self::Etcd).collect(),
+            _ => Vec::new(),
+        };
+        if urls.len() > 1 { urls } else { Vec::new() }
+    }
+
+    /// Returns what a nested run needs to find the same server, if the URL leaves that to other programs' settings.
+    ///
+    /// If the URL `is_rewritten` for that run as [`Self::text`], the URL as the user wrote it counts as naming the store anew.
+    #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "other URLs name their servers"))]
+    pub(crate) fn resolved(&self, is_rewritten: bool) -> Option<String> {
+        match self {
+            #[cfg(feature = "s3")]
+            Self::S3(address) => address.resolved(is_rewritten),
+            #[cfg(feature = "kubernetes")]
+            Self::Kubernetes(address) => address.resolved(is_rewritten),
+            _ => None,
+        }
+    }
+
+    /// Takes the server from the text of [`Self::resolved`] of an enclosing run, if that has the same URL.
+    #[cfg_attr(not(feature = "http"), expect(unused_variables, reason = "other URLs name their servers"))]
+    pub(crate) fn inherit(&mut self, resolved: &str) {
+        match self {
+            #[cfg(feature = "s3")]
+            Self::S3(address) => address.inherit(resolved),
+            #[cfg(feature = "kubernetes")]
+            Self::Kubernetes(address) => address.inherit(resolved),
+            _ => {}
+        }
+    }
+
+    /// Returns whether [`Connections::log_in`](crate::store::Connections::log_in) may take time.
+    pub(crate) fn has_plugin(&self) -> bool {
+        match self {
+            #[cfg(feature = "kubernetes")]
+            Self::Kubernetes(address) => address.has_plugin(),
+            _ => false,
+        }
+    }
+
+    /// Returns a URL for each node of a quorum, as a store of its own.
+    pub(crate) fn voters(&self) -> Vec<Self> {
+        match self {
+            #[cfg(feature = "redis")]
+            Self::Quorum(nodes) => nodes.addresses().iter().cloned().map(Box::new).map(Self::Redis).collect(),
+            _ => Vec::new(),
+        }
+    }
 }
 
 /// Writes the same text as [`Store::describe`](crate::store::Store::describe).
@@ -221,7 +320,7 @@ fn directory<'a>(scheme: &str, rest: &'a str) -> Result<&'a str, InvalidUrl> {
 
 /// Returns the directory after `nfs:`. Other programs have a server there, as in `//HOST/EXPORT` or `HOST:/EXPORT`.
 #[cfg(feature = "nfs")]
-pub(super) fn mounted_directory(rest: &str) -> Result<&str, InvalidUrl> {
+fn mounted_directory(rest: &str) -> Result<&str, InvalidUrl> {
     let first_name = rest.split('/').next().unwrap_or_default();
     if first_name.ends_with(':') || rest.starts_with("//") && !rest.starts_with("///") {
         return Err(InvalidUrl(
