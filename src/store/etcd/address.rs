@@ -1,15 +1,12 @@
 //! The address of an etcd cluster, and the names of dlock's keys in etcd.
 
-use std::fmt;
-
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::model::{Key, LeaseId, LevelId};
 use crate::secret::Secret;
-use crate::store::net::masking::without;
+use crate::store::net::address;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::tls::Tls;
-use crate::store::net::url::{listed, sorted};
 
 /// The last part of the name of a record.
 pub(super) const RECORD: &str = "record";
@@ -19,16 +16,16 @@ pub(super) const RECORD: &str = "record";
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// The address of an etcd store.
+pub type Address = address::Address<Settings>;
+
+/// What the URL says besides the servers.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
-    pub(super) hosts: Vec<Endpoint>,
+pub struct Settings {
     pub(super) credentials: Option<Credentials>,
     pub(super) secure: bool,
     pub(super) tls: Tls,
     /// The first part of all of dlock's names in etcd.
     pub(super) prefix: String,
-    /// The URL as the user wrote it, with absolute paths.
-    pub(super) text: Secret,
 }
 
 /// The credentials for a cluster.
@@ -38,29 +35,25 @@ pub(in crate::store) struct Credentials {
     pub(super) password: Secret,
 }
 
+impl address::Settings for Settings {
+    type Host = Endpoint;
+
+    const SCHEME: &str = "etcd";
+
+    fn namespace(&self) -> String {
+        format!("?prefix={}", self.prefix)
+    }
+
+    fn secret(&self) -> Option<&[u8]> {
+        self.credentials.as_ref().map(|credentials| credentials.password.expose().as_bytes())
+    }
+
+    fn public_names(&self) -> Vec<&str> {
+        self.credentials.iter().map(|credentials| &*credentials.user).chain([&*self.prefix]).collect()
+    }
+}
+
 impl Address {
-    /// Returns the address of the same store through each of its hosts alone.
-    pub(in crate::store) fn each_host(&self) -> Vec<Self> {
-        self.hosts.iter().map(|host| Self { hosts: vec![host.clone()], ..self.clone() }).collect()
-    }
-
-    /// Returns the URL itself, which may contain a password.
-    #[must_use]
-    pub fn text(&self) -> &str {
-        self.text.expose()
-    }
-
-    /// Removes the password from a message of the server, which may quote it.
-    pub(super) fn without_password(&self, text: &str) -> String {
-        let Some(Credentials { user, password }) = &self.credentials else { return text.to_owned() };
-        without(text, [password.expose().as_str()], &[user, &self.prefix])
-    }
-
-    /// Returns a text that is the same for all URLs of the same store, without the password.
-    pub(in crate::store) fn identity(&self) -> String {
-        format!("etcd://{}?prefix={}", sorted(&self.hosts), self.prefix)
-    }
-
     /// Returns the prefix of the names of all records and liveness keys.
     pub(super) fn keys_prefix(&self) -> String {
         format!("{}/key/", self.prefix)
@@ -129,19 +122,6 @@ fn encode(key: &Key) -> String {
 fn decode_key(name: &str) -> Option<Key> {
     let key = Key::parse(&percent_decode_str(name).decode_utf8().ok()?).ok()?;
     (encode(&key) == name).then_some(key)
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "etcd at {}", listed(&self.hosts))
-    }
-}
-
-/// Shows the identity, without the password.
-impl fmt::Debug for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Address({})", self.identity())
-    }
 }
 
 #[cfg(test)]

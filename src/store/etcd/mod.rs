@@ -270,8 +270,9 @@ impl Remote for EtcdBackend {
 
     fn error(&self, failure: RequestError) -> StoreError {
         // The server may repeat the present password.
-        let credentials = self.credentials.get().access.credentials.clone();
-        failure.into_store_error(&EtcdAddress { credentials, ..self.address.clone() })
+        let mut address = self.address.clone();
+        address.settings.credentials.clone_from(&self.credentials.get().access.credentials);
+        failure.into_store_error(&address)
     }
 
     fn prefer_next_server(&self) {

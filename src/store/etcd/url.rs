@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::address::{Address, Credentials};
+use super::address::{Address, Credentials, Settings};
 use crate::secret::Secret;
 use crate::store::net::location::Location;
 use crate::store::net::tls::Tls;
@@ -40,7 +40,8 @@ impl Address {
             return Err("'ca', 'cert' and 'key' require 'etcds://'".into());
         }
         let prefix = location.take("prefix").map_or_else(|| Ok("dlock".into()), parse_prefix)?;
-        Ok(Self { hosts: location.hosts(DEFAULT_PORT)?, credentials, secure, tls, prefix, text: location.text })
+        let settings = Settings { credentials, secure, tls, prefix };
+        Ok(Self { hosts: location.hosts(DEFAULT_PORT)?, settings, text: location.text })
     }
 }
 

@@ -1,27 +1,24 @@
 //! The address of a store in a MySQL or MariaDB database.
 
-use std::fmt;
-
 use rustls::ClientConfig;
 
 use super::wire::security::Security;
 use super::wire::ssl_mode::SslMode;
 use crate::secret::Secret;
-use crate::store::net::masking::without;
+use crate::store::net::address;
 use crate::store::net::socket::Endpoint;
-use crate::store::net::url::{listed, sorted};
 use crate::store::sql::table::Table;
 
 /// The address of a store in a MySQL or MariaDB database.
+pub type Address = address::Address<Settings>;
+
+/// What the URL says besides the servers.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
-    pub(super) hosts: Vec<Endpoint>,
+pub struct Settings {
     pub(super) access: Access,
     pub(super) mode: SslMode,
     pub(super) security: Security,
     pub(super) table: Table,
-    /// The URL with absolute paths.
-    pub(super) text: Secret,
 }
 
 /// What a login needs.
@@ -32,30 +29,25 @@ pub(super) struct Access {
     pub(super) database: String,
 }
 
+impl address::Settings for Settings {
+    type Host = Endpoint;
+
+    const SCHEME: &str = "mysql";
+
+    fn namespace(&self) -> String {
+        format!("/{}?prefix={}", self.access.database, self.table.prefix())
+    }
+
+    fn secret(&self) -> Option<&[u8]> {
+        Some(self.access.password.expose().as_bytes())
+    }
+
+    fn public_names(&self) -> Vec<&str> {
+        self.table.prefix().split('.').chain([&*self.access.user, &self.access.database]).collect()
+    }
+}
+
 impl Address {
-    /// Returns the address of the same store through each of its hosts alone.
-    pub(in crate::store) fn each_host(&self) -> Vec<Self> {
-        self.hosts.iter().map(|host| Self { hosts: vec![host.clone()], ..self.clone() }).collect()
-    }
-
-    /// Returns the URL, which may contain a password.
-    #[must_use]
-    pub fn text(&self) -> &str {
-        self.text.expose()
-    }
-
-    /// Returns a server's message without the password.
-    pub(super) fn without_password(&self, message: &str) -> String {
-        let Access { user, password, database } = &self.access;
-        let names: Vec<&str> = self.table.prefix().split('.').chain([&**user, database]).collect();
-        without(message, [password.expose().as_str()], &names)
-    }
-
-    /// Returns a text that is the same for all URLs of a store. It contains no password.
-    pub(in crate::store) fn identity(&self) -> String {
-        format!("mysql://{}/{}?prefix={}", sorted(&self.hosts), self.access.database, self.table.prefix())
-    }
-
     /// Returns the TLS settings.
     ///
     /// # Errors
@@ -74,17 +66,4 @@ pub(super) fn parse_table(prefix: &str) -> Result<Table, String> {
     };
     let rule = "TABLE or DATABASE.TABLE, each with at most 50 letters, digits and '_', and not digits alone";
     Table::parse(prefix, '`', is_name, rule)
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "mysql at {}", listed(&self.hosts))
-    }
-}
-
-/// Shows no secrets.
-impl fmt::Debug for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Address({})", self.identity())
-    }
 }

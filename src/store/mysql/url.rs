@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::address::{Access, Address, parse_table};
+use super::address::{Access, Address, Settings, parse_table};
 use super::drivers::{self, PARAMETERS, Parameters};
 use super::option_file::{Environment, Options, warn};
 use super::wire::security::Security;
@@ -67,7 +67,7 @@ impl Address {
         }
         let (mode, security) = Security::of(&mut parameters, options, matches!(hosts[..], [Endpoint::Unix(_)]))?;
         let access = Access { user, password: Secret::new(password.unwrap_or_default()), database };
-        Ok(Self { hosts, access, mode, security, table, text: location.text })
+        Ok(Self { hosts, settings: Settings { access, mode, security, table }, text: location.text })
     }
 }
 

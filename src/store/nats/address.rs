@@ -1,14 +1,12 @@
 //! The address of a NATS store: its servers, the credentials, and the bucket with its subjects.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use crate::model::{Key, LevelId};
 use crate::secret::Secret;
-use crate::store::net::masking::without;
+use crate::store::net::address;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::tls::Tls;
-use crate::store::net::url::{listed, sorted};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 
@@ -16,10 +14,11 @@ use sha2::{Digest as _, Sha256};
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'/');
 
 /// The address of a store in a bucket.
+pub type Address = address::Address<Settings>;
+
+/// What the URL says besides the servers.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
-    /// The servers. dlock uses the first one that accepts the connection.
-    pub(super) hosts: Vec<Endpoint>,
+pub struct Settings {
     pub(super) credentials: Credentials,
     /// Whether to use TLS even if the server does not require it.
     pub(super) secure: bool,
@@ -27,8 +26,6 @@ pub struct Address {
     pub(super) tls_first: bool,
     pub(super) tls: Tls,
     pub(super) bucket: Bucket,
-    /// The URL as the user wrote it, with absolute paths.
-    pub(super) text: Secret,
 }
 
 /// The credentials for a server.
@@ -44,7 +41,10 @@ pub(super) enum Credentials {
     /// A file with a seed, which signs the server's nonce.
     Nkey(PathBuf),
     /// A file with a JWT and a seed. A server that delegates logins may want a user and a password in addition.
-    Creds(PathBuf, Option<(String, Secret)>),
+    Creds {
+        file: PathBuf,
+        login: Option<(String, Secret)>,
+    },
 }
 
 /// The key-value bucket that holds the records.
@@ -76,33 +76,27 @@ impl Storage {
     }
 }
 
-impl Address {
-    /// Returns the address of the same store through each of its hosts alone.
-    pub(in crate::store) fn each_host(&self) -> Vec<Self> {
-        self.hosts.iter().map(|host| Self { hosts: vec![host.clone()], ..self.clone() }).collect()
+impl address::Settings for Settings {
+    type Host = Endpoint;
+
+    const SCHEME: &str = "nats";
+
+    fn namespace(&self) -> String {
+        let domain = self.bucket.domain.as_ref().map_or_else(String::new, |domain| format!("&domain={domain}"));
+        format!("?prefix={}{domain}", self.bucket.name)
     }
 
-    /// Returns the URL, which may contain a password.
-    #[must_use]
-    pub fn text(&self) -> &str {
-        self.text.expose()
-    }
-
-    /// Removes the password or the token from a server's message.
-    pub(super) fn without_password(&self, message: &str) -> String {
-        let secret = match &self.credentials {
+    fn secret(&self) -> Option<&[u8]> {
+        match &self.credentials {
             Credentials::User { password: secret, .. }
             | Credentials::Token(secret)
-            | Credentials::Creds(_, Some((_, secret))) => Some(secret),
-            Credentials::Anonymous | Credentials::Nkey(_) | Credentials::Creds(_, None) => None,
-        };
-        without(message, secret.map(|secret| secret.expose().as_str()), &[&self.bucket.name])
+            | Credentials::Creds { login: Some((_, secret)), .. } => Some(secret.expose().as_bytes()),
+            Credentials::Anonymous | Credentials::Nkey(_) | Credentials::Creds { login: None, .. } => None,
+        }
     }
 
-    /// Returns a text that is the same for all URLs of a store. It contains no password.
-    pub(in crate::store) fn identity(&self) -> String {
-        let domain = self.bucket.domain.as_ref().map_or_else(String::new, |domain| format!("&domain={domain}"));
-        format!("nats://{}?prefix={}{domain}", sorted(&self.hosts), self.bucket.name)
+    fn public_names(&self) -> Vec<&str> {
+        vec![&self.bucket.name]
     }
 }
 
@@ -197,19 +191,6 @@ pub(super) fn decode(token: &str) -> Option<Key> {
     let text = token.replace('=', "%");
     let key = Key::parse(&percent_decode_str(&text).decode_utf8().ok()?).ok()?;
     (encode(&key) == token).then_some(key)
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "nats at {}", listed(&self.hosts))
-    }
-}
-
-/// Shows no secrets.
-impl fmt::Debug for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Address({})", self.identity())
-    }
 }
 
 #[cfg(test)]

@@ -310,7 +310,7 @@ mod tests {
     }
 
     fn fault_of(query: &str, change: Value) -> Option<String> {
-        let bucket = address(query).bucket;
+        let bucket = address(query).settings.bucket;
         let mut config = settings(&bucket);
         let Value::Object(change) = change else { panic!("settings") };
         change.into_iter().for_each(|(name, value)| config[name] = value);

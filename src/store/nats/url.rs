@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::address::{Address, Bucket, Credentials, Storage};
+use super::address::{Address, Bucket, Credentials, Settings, Storage};
 use crate::secret::Secret;
 use crate::store::net::location::Location;
 use crate::store::net::tls::Tls;
@@ -35,7 +35,9 @@ impl Address {
                 None => Credentials::Token(Secret::new(decode(login)?)),
             },
             (None, Some(file), None) => Credentials::Nkey(file),
-            (login, None, Some(file)) if login.is_none() || user.is_some() => Credentials::Creds(file, user.transpose()?),
+            (login, None, Some(file)) if login.is_none() || user.is_some() => {
+                Credentials::Creds { file, login: user.transpose()? }
+            }
             _ => return Err("it has more than one login; use only one of LOGIN@, 'nkey' and 'creds'; only USER:PASSWORD@ can go with 'creds'".into()),
         };
         let tls = location.tls()?;
@@ -63,7 +65,8 @@ impl Address {
             storage,
             domain: location.take("domain").map(|name| check_name(name, "domain")).transpose()?,
         };
-        Ok(Self { hosts: location.hosts(PORT)?, credentials, secure, tls_first, tls, bucket, text: location.text })
+        let settings = Settings { credentials, secure, tls_first, tls, bucket };
+        Ok(Self { hosts: location.hosts(PORT)?, settings, text: location.text })
     }
 }
 
@@ -112,13 +115,15 @@ mod tests {
     #[test]
     fn a_login_may_be_a_token_or_a_file() {
         assert!(
-            matches!(parse("nats://s3cret@h").expect("a URL").credentials, Credentials::Token(token) if token.expose() == "s3cret")
+            matches!(parse("nats://s3cret@h").expect("a URL").settings.credentials, Credentials::Token(token) if token.expose() == "s3cret")
         );
         let location = parse("nats+tls://h/?creds=me.creds&ca=ca.pem&tls_first=true&storage=memory").expect("a URL");
-        assert!(matches!(&location.credentials, Credentials::Creds(file, None) if file == Path::new("/here/me.creds")));
-        let both = parse("nats://bob:s3cret@h?creds=me.creds").expect("a URL").credentials;
         assert!(
-            matches!(both, Credentials::Creds(_, Some((user, password))) if user == "bob" && password.expose() == "s3cret")
+            matches!(&location.credentials, Credentials::Creds { file, login: None } if file == Path::new("/here/me.creds"))
+        );
+        let both = parse("nats://bob:s3cret@h?creds=me.creds").expect("a URL").settings.credentials;
+        assert!(
+            matches!(both, Credentials::Creds { login: Some((user, password)), .. } if user == "bob" && password.expose() == "s3cret")
         );
         assert_eq!(location.tls.ca.as_deref(), Some(Path::new("/here/ca.pem")), "also for the commands inside");
         assert_eq!((location.secure, location.tls_first, location.bucket.storage), (true, true, Storage::Memory));

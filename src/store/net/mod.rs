@@ -1,5 +1,7 @@
 //! Shared by all backends that use the network: URLs, sockets, TLS, timeouts, connection pools and errors.
 
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
+pub(super) mod address;
 pub(super) mod budget;
 pub(super) mod cancel;
 pub(super) mod credentials;

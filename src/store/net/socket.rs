@@ -23,7 +23,7 @@ const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration:
 
 /// The address of a server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::store) enum Endpoint {
+pub enum Endpoint {
     /// A host and a port. An IPv6 address has no brackets here.
     Tcp(String, u16),
     /// A Unix socket.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
-use super::address::{Access, Address, Target};
+use super::address::{Access, Address, Settings, Target};
 use super::parameters::Parameters;
 use super::schema::parse_table;
 use super::wire::hosts::servers;
@@ -71,7 +71,7 @@ impl Address {
             return Err("the names of the user, the database and the application must not contain %00".into());
         }
         let table = parse_table(&parameters.take("prefix").unwrap_or_else(|| "dlock".into()))?;
-        Ok(Self { hosts, access, security, target, table, text })
+        Ok(Self { hosts, settings: Settings { access, security, target, table }, text })
     }
 }
 
@@ -98,10 +98,6 @@ mod tests {
         Address::read(text, Path::new("/here"), &value)
     }
 
-    fn endpoints(address: &Address) -> Vec<Endpoint> {
-        address.hosts.iter().map(|server| server.endpoint.clone()).collect()
-    }
-
     fn tcp(host: &str, port: u16) -> Endpoint {
         Endpoint::Tcp(host.into(), port)
     }
@@ -110,7 +106,7 @@ mod tests {
     fn a_url_names_hosts_a_login_a_database_and_a_table() {
         let address =
             parse("postgresql://bob:p%40s%2Fs@Db.Example:7000,[::1],c/work?prefix=team.locks").expect("a URL");
-        assert_eq!(endpoints(&address), [tcp("db.example", 7000), tcp("::1", 5432), tcp("c", 5432)]);
+        assert_eq!(address.endpoints(), [tcp("db.example", 7000), tcp("::1", 5432), tcp("c", 5432)]);
         assert_eq!(
             (
                 &*address.access.user,
@@ -134,7 +130,7 @@ mod tests {
     #[test]
     fn a_socket_is_a_host_that_begins_with_a_slash() {
         for text in ["postgres://u@%2Frun%2Fpg:7/d", "postgres://u@/d?host=/run/pg&port=7"] {
-            assert_eq!(endpoints(&parse(text).expect(text)), [Endpoint::Unix("/run/pg/.s.PGSQL.7".into())], "{text}");
+            assert_eq!(parse(text).expect(text).endpoints(), [Endpoint::Unix("/run/pg/.s.PGSQL.7".into())], "{text}");
         }
     }
 
@@ -143,7 +139,7 @@ mod tests {
         let environment =
             [("PGHOST", "a,b"), ("PGPORT", "1,2"), ("PGUSER", "eve"), ("PGPASSWORD", "x"), ("PGSSLMODE", "require")];
         let address = within("postgres:///d?user=bob", &environment).expect("a URL");
-        assert_eq!(endpoints(&address), [tcp("a", 1), tcp("b", 2)]);
+        assert_eq!(address.endpoints(), [tcp("a", 1), tcp("b", 2)]);
         assert_eq!(
             (&*address.access.user, exposed(address.access.password.as_ref()), address.security.mode),
             ("bob", Some(&b"x"[..]), Mode::Require)
@@ -159,7 +155,7 @@ mod tests {
         let environment = [("PGSERVICEFILE", file.to_str().expect("UTF-8")), ("PGUSER", "bob"), ("PGHOST", "env")];
         let address = within("postgres://?service=locks", &environment).expect("a service");
         assert_eq!(
-            (endpoints(&address), &*address.access.user, &*address.access.database),
+            (address.endpoints(), &*address.access.user, &*address.access.database),
             (vec![tcp("db", 7)], "bob", "d")
         );
         assert!(within("postgres://?service=none", &environment).is_err_and(|why| why.contains("no service 'none'")));
@@ -190,7 +186,7 @@ mod tests {
             ("postgres://u@a/d", &[("PGHOSTADDR", "fe80::1%eth0")], vec![tcp("fe80::1%eth0", 5432)]),
             ("postgres://u@/d?hostaddr=10.0.0.1&port=7", &[], vec![tcp("10.0.0.1", 7)]),
         ] {
-            assert_eq!(endpoints(&within(url, environment).expect(url)), expected, "{url}");
+            assert_eq!(within(url, environment).expect(url).endpoints(), expected, "{url}");
         }
     }
 

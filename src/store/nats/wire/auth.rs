@@ -135,7 +135,7 @@ fn connect_options(address: &Address, nonce: Option<&str>) -> Result<Value, Requ
             set("nkey", &seed.public());
             set("sig", &signature(&seed, nonce)?);
         }
-        Credentials::Creds(file, login) => {
+        Credentials::Creds { file, login } => {
             let text = read(file)?;
             if text.contains("BEGIN") && text.lines().count() < 3 {
                 return Err(invalid_file(file, "its newlines are missing"));

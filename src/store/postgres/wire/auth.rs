@@ -328,7 +328,8 @@ impl Login<'_> {
     /// Returns the server's error without the password, which the message may repeat.
     fn server_error(&self, body: &ErrorResponseBody) -> RequestError {
         let error = SqlError::read(body);
-        let message = self.address.access.redact(&error.message, self.password.as_ref());
+        let password = self.password.as_ref().map(|password| password.expose().as_slice());
+        let message = self.address.without_secret(&error.message, password);
         SqlError { message, stage: Stage::Login, ..error }.into()
     }
 

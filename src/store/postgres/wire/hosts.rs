@@ -10,7 +10,7 @@ const SOCKETS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// A server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::store) struct Server {
+pub struct Server {
     /// Where to connect.
     pub(in crate::store) endpoint: Endpoint,
     /// The host as the user wrote it. Without one it is the address.
@@ -34,6 +34,12 @@ impl Server {
         let host = if self.host == default_host() { "localhost" } else { &self.host };
         let other = if host.starts_with('/') { host.to_owned() } else { host.to_lowercase() };
         ([host.to_owned(), other], self.port.to_string())
+    }
+}
+
+impl AsRef<Endpoint> for Server {
+    fn as_ref(&self) -> &Endpoint {
+        &self.endpoint
     }
 }
 
