@@ -39,9 +39,3 @@ pub(crate) fn released() -> Option<&'static str> {
     let binary = RELEASED.as_str();
     (!binary.is_empty() || skipped("the released binary was not built: 'tests/run --ci' does that")).then_some(binary)
 }
-
-/// Returns the binary of version 0.1.0, which knows no overflow queues. The tests that need it only run by name.
-#[cfg(any(feature = "etcd", feature = "nats", all(feature = "mysql", feature = "postgres")))]
-pub(crate) fn version_0_1_0() -> &'static str {
-    std::env::var("DLOCK_0_1_0").expect("DLOCK_0_1_0 is the path of a dlock of commit e6c9f06").leak()
-}

@@ -7,8 +7,8 @@
 //!
 //! A waiter with terms, such as a build number, stays in the record: other requests depend on it.
 //!
-//! A client that changes a record with a short queue moves the oldest entries to it, in the same transaction. Clients of
-//! version 0.1.0 do not. So the oldest waiters ask for the key from time to time.
+//! A client that changes a record with a short queue moves the oldest entries to it, in the same transaction. All clients in the
+//! record may die. So the oldest waiters ask for the key from time to time.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -30,7 +30,7 @@ const RENEW_INTERVAL: Duration = WAITER_TTL.checked_div(3).expect("a divisor");
 /// How many waiters move to the record at once.
 pub(in crate::store) const BATCH_SIZE: usize = 16;
 
-/// How long after a waiter others can come that clients of version 0.1.0 let pass it, because they join the record.
+/// How long after a waiter others can come that pass it, because they join the record.
 const MAX_OVERTAKING: Duration = Duration::from_secs(10);
 
 /// The number of waiters of an overflow queue that ask for the key from time to time. Some may be dead or frozen.
@@ -329,7 +329,7 @@ impl OwnEntries {
 
 /// Returns whether a waiter that came at this time should join the record, because a much later one has done so.
 ///
-/// Clients of version 0.1.0 join the record although others came before them.
+/// Clients that find no room in the overflow queue join the record although others came before them.
 pub(in crate::store) fn is_overtaken(came_at: Timestamp, record: &Record) -> bool {
     record.plain_waiters().next_back().is_some_and(|last| last.asked_at > came_at.after(MAX_OVERTAKING))
 }

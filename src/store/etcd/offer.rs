@@ -1,7 +1,6 @@
 //! Offers that contain the record, so that the waiter need not read it before it takes the key.
 //!
-//! An offer is the value of the waiter's liveness key, written in the same transaction as the record. Waiters of version
-//! 0.1.0 know only the plain [`ACT`], so the others say in the record that they read more.
+//! An offer is the value of the waiter's liveness key, written in the same transaction as the record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +11,13 @@ use super::wire::answer::{Event, Header};
 use crate::model::{Key, LevelId, LevelState, Mode, Record};
 use crate::store::engine::notify::ACT;
 
-/// The longest queue that an offer contains. Waiters of version 0.1.0 may make the record long.
+/// The longest queue that an offer contains. Waiters with terms may make the record long.
 const MAX_QUEUE: usize = 32;
 
 /// The revision and the lease of each liveness key, by its name. The revision is 0 if the transaction writes the key.
 type Liveness = BTreeMap<String, (i64, i64)>;
 
-/// Notes in `record` that `me` reads offers, if it joins the queue.
+/// Notes in `record` that `me` reads offers, if it joins the queue. Version 0.7.0 sends other waiters a plain [`ACT`].
 pub(super) fn accept(before: &Record, record: &mut Record, me: LevelId) {
     let waiter = record.queue.iter_mut().find(|waiter| waiter.lease == me);
     if let Some(waiter) = waiter.filter(|_| before.standing(me) == LevelState::Gone) {
@@ -31,11 +30,10 @@ pub(super) fn accept(before: &Record, record: &mut Record, me: LevelId) {
 ///
 /// It contains the record if the key is free, only one waiter can take it, and the queue is short.
 pub(super) fn offer(to: LevelId, snapshot: &Snapshot, record: &Record, written: &BTreeSet<LevelId>) -> String {
-    let mut queue = record.queue.iter();
-    let reads_offer = queue.any(|waiter| waiter.lease == to && waiter.reads_offer && waiter.mode == Mode::Exclusive);
+    let is_exclusive = record.queue.iter().any(|waiter| waiter.lease == to && waiter.mode == Mode::Exclusive);
     // The snapshot lacks the liveness key of a client that joins the queue with this change.
     let is_complete = record.queue.iter().all(|waiter| snapshot.liveness.contains_key(&liveness_name(waiter.lease)));
-    if !reads_offer || !is_complete || !record.holders.is_empty() || record.queue.len() > MAX_QUEUE {
+    if !is_exclusive || !is_complete || !record.holders.is_empty() || record.queue.len() > MAX_QUEUE {
         return ACT.into();
     }
     let liveness_key = |level: LevelId| {

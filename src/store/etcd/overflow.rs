@@ -9,8 +9,8 @@
 //! A waiter with terms, such as a build number, stays in the record: other requests depend on it.
 //!
 //! A holder that releases a key with a short queue moves the oldest entries to the record, together with their leases.
-//! The liveness key of a moved waiter tells it. If no holder does so, for example because it runs version 0.1.0, the
-//! oldest waiter moves itself and others.
+//! The liveness key of a moved waiter tells it. If no holder does so, for example because it has died, the oldest waiter
+//! moves itself and others.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -336,9 +336,7 @@ impl EtcdBackend {
                 return Ok(false);
             }
             let snapshot = self.read_snapshot(connection, key, me, until)?;
-            // Waiters of version 0.1.0 are only in the record, and would otherwise keep it full.
-            let is_mixed = snapshot.current.queue.iter().any(|waiter| !waiter.reads_offer);
-            if live_waiters(&snapshot) >= if is_mixed { FULL_QUEUE * 3 } else { FULL_QUEUE } {
+            if live_waiters(&snapshot) >= FULL_QUEUE {
                 return Ok(false);
             }
             let writer =

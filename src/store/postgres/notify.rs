@@ -56,7 +56,6 @@ const TEST_TIMEOUT: (Duration, u32) = (Duration::from_millis(50), 5);
 pub(super) struct Channels {
     table: String,
     /// The channel of changes. Its messages are the names of keys. With a long queue, only the end of a hold is announced.
-    /// Observers of version e6c9f06 notice other changes of such a queue late.
     pub(super) changes: String,
 }
 
@@ -91,8 +90,7 @@ impl Channels {
         let is_quiet = quiet_queue::is_quiet(before, now);
         let mut looks: Vec<LevelId> = left.to_vec();
         if is_quiet {
-            let looks = |level: &LevelId| after.queue.iter().any(|waiter| waiter.lease == *level && waiter.reads_offer);
-            levels.retain(|(level, _)| !looks(level));
+            levels.retain(|(level, _)| !matches!(after.standing(*level), LevelState::Waiting(_)));
         } else if after.has_overflow {
             looks.extend(after.queue.iter().map(|waiter| waiter.lease));
         } else if is_long && after.queue.iter().any(|waiter| waiter.offered_at.is_some()) {

@@ -37,11 +37,8 @@ const MIN_PACE: Duration = Duration::from_millis(2);
 const PACE_HANDOVERS: usize = 4;
 
 /// Returns whether the waiters of a key read its record, so that a change needs no notification.
-///
-/// They do not know of a change by version 0.1.0, which notifies only the first ones.
 pub(super) fn is_quiet(before: &Record, now: Timestamp) -> bool {
-    let is_told = before.told_at == Some(before.last_change());
-    before.has_overflow && is_told && time_since_change(before, now).is_some_and(|since| since < QUIET)
+    before.has_overflow && time_since_change(before, now).is_some_and(|since| since < QUIET)
 }
 
 /// Returns how long ago the holders have changed, unless the server's clock was set back since.

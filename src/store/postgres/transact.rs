@@ -62,6 +62,7 @@ impl Transactions for PostgresBackend {
         if has_odd_entry && self.lacks_characters.load(Ordering::Relaxed) {
             write.stay_in_record();
         }
+        // Without this, version 0.7.0 would notify all waiters of its next change.
         if write.after.has_overflow && write.changes_record() {
             write.after.told_at = Some(write.after.last_change());
         }

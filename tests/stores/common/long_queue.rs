@@ -4,7 +4,6 @@ use std::os::unix::process::ExitStatusExt as _;
 
 use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 
-use crate::released::version_0_1_0;
 use crate::support::journal::{Journal, assert_order};
 use crate::support::mysql::{Server as Mysql, has_mysql};
 use crate::support::nats::{Server as Nats, usual_nats};
@@ -122,26 +121,6 @@ fn readers_of_a_very_long_queue_share_the_key(kind: &str) {
     for reader in readers {
         reader.finish().is(0, "", "");
     }
-}
-
-/// Clients of version 0.1.0 do not know the overflow queue, and move no waiter from there to the record.
-#[test(all(postgres, nats), crowd)]
-#[ignore = "it needs version 0.1.0"]
-fn clients_of_0_1_0_share_a_very_long_queue(kind: &str) {
-    let Some(store) = &store(kind) else { return };
-    let old = version_0_1_0();
-    let journal = Journal::new(store);
-    let holder = store.hold("k");
-    let mut waiters = crowd(store, &journal, old, ("old", RECORD));
-    waiters.extend(crowd(store, &journal, DLOCK.path(), ("new", 20)));
-    assert_eq!(overflow(store), 20);
-    // These come before the others, because they do not know of them.
-    waiters.extend(crowd(store, &journal, old, ("late", 3)));
-    holder.finish().is(0, "", "");
-    for waiter in waiters {
-        waiter.finish().is(0, "", "");
-    }
-    assert_eq!((journal.entered().len(), journal.most_at_once()), (RECORD + 23, 1));
 }
 
 /// Early builds have created such tables in `MySQL`.

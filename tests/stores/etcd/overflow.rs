@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::released::version_0_1_0;
 use crate::support::etcd::client::all_under;
 use crate::support::etcd::usual_etcd;
 use crate::support::{DLOCK, Running, Store, has, wait_for};
@@ -114,28 +113,5 @@ fn readers_that_do_not_fit_in_the_record_soon_share_the_key() {
     assert_within!(start, Duration::from_secs(16));
     for reader in readers {
         reader.finish().is(0, "", "");
-    }
-}
-
-#[test(all(etcd))]
-#[ignore = "it needs version 0.1.0"]
-fn waiters_move_up_although_0_1_0_does_not_move_them() {
-    if !has(usual_etcd()) {
-        return;
-    }
-    let old = version_0_1_0();
-    let store = Store::on_etcd(usual_etcd());
-    let holder = store.hold("k");
-    let mut waiters = Vec::new();
-    // If more of them start at once on a slow machine, version 0.1.0 gives up.
-    while waiters.len() < ROOM {
-        waiters.extend(wait(&store, old, 4));
-        store.await_waiting("k", waiters.len());
-    }
-    waiters.extend(wait(&store, DLOCK.path(), 4));
-    wait_for("entries", || overflow(&store) == 4);
-    holder.finish().is(0, "", "");
-    for waiter in waiters {
-        waiter.finish().is(0, "in\n", "");
     }
 }

@@ -3,7 +3,6 @@
 use nix::sys::signal::Signal::SIGTERM;
 use serde_json::{Value, json};
 
-use crate::released::version_0_1_0;
 use crate::support::nats::{Server, usual_nats};
 use crate::support::terminal::Terminal;
 use crate::support::{Running, Store, has, wait_for};
@@ -97,20 +96,4 @@ fn the_overflow_queue_works_after_a_user_has_deleted_the_record_or_the_entries()
         let filter = json!({ "filter": format!("{entries}.>") });
         assert_eq!(store.bucket().client().api(&format!("STREAM.PURGE.{stream}"), &filter)["success"], true);
     }
-}
-
-#[test(all(nats), calm)]
-#[ignore = "it needs version 0.1.0"]
-fn clients_of_0_1_0_do_not_pass_a_waiter_for_ever() {
-    let (Some(store), old) = (store(""), version_0_1_0()) else { return };
-    // The first three entries belong to clients that have left, so the last waiter is none of those that ask each second.
-    let mut runs = queue(&store, RECORD + 4, &[]);
-    for run in runs.drain(RECORD + 1..RECORD + 4) {
-        run.signal(SIGTERM);
-        run.finish().died_of(SIGTERM);
-    }
-    wait_for("a long wait", || store.status("k")["queue"][RECORD]["waiting_ms"].as_u64() > Some(10_500));
-    runs.push(Running::start(&mut store.dlock_of(old, &["run", "k", "--", "true"])));
-    wait_for("the waiter to join the record", || store.bucket().waiters_in_record("k") == RECORD + 2);
-    finish(runs);
 }

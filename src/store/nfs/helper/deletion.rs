@@ -27,7 +27,7 @@ const TRIES: u64 = 20;
 /// Deletes a key if it has this head. Returns whether it did.
 pub(super) fn delete(share: &Share, key: &Key, head: Head) -> Result<bool, StoreError> {
     let name = file_name(key, SUFFIX);
-    // Version 0.5.0 cannot use a key whose deletion is half done, so each step that may wait or fail comes first.
+    // A deletion should not stay half done, so each step that may wait or fail comes first.
     let _running = Running::start();
     let delete = || {
         let folder = share.top.open(&name)?;
