@@ -95,12 +95,6 @@ impl fmt::Display for MarkName<'_> {
     }
 }
 
-impl Mark {
-    pub(crate) fn name(&self) -> &str {
-        &self.name
-    }
-}
-
 impl Record {
     /// Raises a mark, and returns whether it was lower.
     pub(crate) fn raise(&mut self, mark: &Mark) -> bool {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::reply::{JSON_FIELDS, NUMBER_FIELDS};
+use super::record::{JOB_FIELDS, as_stored};
 use crate::model::{AcquireRequest, Event, LevelId, Pause, Record, WAITER_TTL, WaitMode};
 
 /// Returns the arguments of `acquire`. In a quorum, the stamp of the server list belongs to them.
@@ -46,6 +46,11 @@ pub(super) fn pause(pause: &Pause, instead_of: Option<LevelId>) -> String {
     args.to_string()
 }
 
+/// Returns the names of the fields of a job, which `forget` removes.
+pub(super) fn job_fields() -> String {
+    JOB_FIELDS.map(|(name, _)| name).join(" ")
+}
+
 /// Returns the argument of `restore`: the fields of the record with its past, as the script stores them.
 pub(super) fn past(record: &Record) -> String {
     let event = |event: &Event| as_stored(json!(event));
@@ -65,19 +70,6 @@ pub(super) fn past(record: &Record) -> String {
     ];
     let known = fields.into_iter().filter_map(|(name, value)| Some((name, value?.to_string())));
     known.collect::<Value>().to_string()
-}
-
-/// Returns a value as the script stores it.
-fn as_stored(value: Value) -> Value {
-    let field = |(name, value): (String, Value)| {
-        let is_text = NUMBER_FIELDS.contains(&&*name) || JSON_FIELDS.contains(&&*name);
-        (name, if is_text { value.to_string().into() } else { as_stored(value) })
-    };
-    match value {
-        Value::Array(values) => values.into_iter().map(as_stored).collect(),
-        Value::Object(fields) => fields.into_iter().map(field).collect(),
-        other => other,
-    }
 }
 
 /// Returns for how long an acquire request counts as a sign of life of the waiter.

@@ -2,10 +2,8 @@
 
 use super::RedisStore;
 use super::error::RequestError;
+use super::reply::Reply;
 use crate::model::{Key, Record};
-
-/// The place of the record's fields in the reply to `look`.
-const FIELDS: usize = 2;
 
 impl RedisStore {
     /// See [`Store::delete_if`](crate::store::Store::delete_if).
@@ -15,7 +13,7 @@ impl RedisStore {
         if !is_unused(&record) {
             return Ok(false);
         }
-        let fields = read.read(|reply| reply.fields(FIELDS))?;
+        let (_, fields) = read.read(Reply::record_fields)?;
         let fields: Vec<&str> = fields.iter().flat_map(|(name, value)| [name.as_str(), value]).collect();
         self.run_script(key, "delete", &fields, self.timeout)?.is("deleted")
     }

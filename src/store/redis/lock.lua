@@ -88,8 +88,8 @@ local elsewhere
 if ring then
   local open, old, known = unpack(call('HMGET', ring, 'open', 'old:' .. stamp, 'layout'))
   if open ~= stamp then
-    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'mark' or op == 'forget' or op == 'remove'
-      or op == 'delete' or op == 'dismiss'
+    local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'set' or op == 'forget' or op == 'remove'
+      or op == 'delete'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
@@ -120,9 +120,10 @@ local fence = tonumber(fields.fence or 0)
 -- not recur.
 local last_ticket = tonumber(fields.last_ticket or queue and call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2] or 0)
 
+-- With an argument, 'look' leaves out the queue and the events.
 if op == 'look' then
-  if #raw == 0 then return elsewhere or {'none'} end
-  if not queue then return {'record', int(now), raw, {}, {}, {}, {}} end
+  if #raw == 0 then return elsewhere or {'none', int(now), raw} end
+  if not queue or ARGV[4] then return {'record', int(now), raw, {}, {}, {}, {}} end
   return {'record', int(now), raw, call('ZRANGE', queue, 0, -1, 'WITHSCORES'), call('HGETALL', waiters),
     call('ZRANGE', life, 0, -1, 'WITHSCORES'), call('LRANGE', events, 0, -1), elsewhere and elsewhere[2]}
 end
@@ -1224,8 +1225,8 @@ do
     return {'paused'}
   end
 
-  -- Removes the past of a free key, as in src/model/forget.rs.
-  function forget(state)
+  -- Removes the past of a free key, as in src/model/forget.rs. `job_fields` has the names of its job's fields, with blanks.
+  function forget(state, job_fields)
     for _, hold in ipairs(holds) do
       if not hold.pause then return {'held'} end
     end
@@ -1234,8 +1235,7 @@ do
       local kind = cjson.decode(text).kind
       if kind == 'paused' or kind == 'resumed' then of_pauses[#of_pauses + 1] = text end
     end
-    local past = 'success secondary_success schedule scheduled_success attempt starts dismissed marks sequence refused interventions'
-      .. ' owners'
+    local past = 'success secondary_success sequence refused interventions owners ' .. job_fields
     for field in past:gmatch('%S+') do
       fields[field], changed[field], gone[#gone + 1] = nil, nil, field
     end
@@ -1250,45 +1250,27 @@ end
 
 -- Jobs ------------------------------------------------------------------------------------------------------
 
-local note_start, raise_mark, dismiss
-do
-  local MAX_MARKS = 16
-  local MAX_AHEAD = 300000000 -- microseconds, as in the model
-
-  -- Replaces the starts of the job, as in src/model/job_note.rs.
-  function note_start(id, starts)
-    local hold = find_level(id)
-    if not hold then return {'not yours'} end
-    if hold.revoked then return {'revoked'} end
-    changed.starts = starts
-    next_ticket()
-    return {'noted'}
+-- The rules of a job are in Rust alone, and job.rs writes their results with this operation.
+--
+-- Sets the fields in `values` if those in `expected` are unchanged. Both are JSON objects, in which false stands for a
+-- missing field. `values` is '' if the rule had no effect.
+local function set_fields(expected, values)
+  if values == '' then return {'no effect'} end
+  for name, text in pairs(cjson.decode(expected)) do
+    if (changed[name] or fields[name] or false) ~= text then return {'changed'} end
   end
+  for name, text in pairs(cjson.decode(values)) do set_field(name, text or nil) end
+  -- The ticket is a write even if the values are the same, so a WAIT after this call covers them.
+  next_ticket()
+  return {'noted'}
+end
 
-  -- Replaces the dismissals of the job, as in src/model/dismissal.rs.
-  function dismiss(text)
-    local stored = fields.dismissed and cjson.decode(fields.dismissed)['until'] or 0
-    if stored > cjson.decode(text)['until'] and stored <= now + MAX_AHEAD then return {'reached'} end
-    changed.dismissed = text
-    next_ticket()
-    return {'noted'}
-  end
-
-  function raise_mark(name, rank)
-    local kept = {}
-    for _, mark in ipairs(cjson.decode(fields.marks or '[]')) do
-      if mark.name ~= name then
-        kept[#kept + 1] = mark
-      elseif not is_lower(mark.rank, rank) then
-        return {'reached'}
-      end
-    end
-    kept[#kept + 1] = {name = name, rank = rank}
-    if #kept > MAX_MARKS then table.remove(kept, 1) end
-    changed.marks = cjson.encode(kept)
-    next_ticket()
-    return {'noted'}
-  end
+-- Sets fields if the level `id` holds the key and was not asked to release it.
+local function note_start(id, values)
+  local hold = find_level(id)
+  if not hold then return {'not yours'} end
+  if hold.revoked then return {'revoked'} end
+  return set_fields('{}', values)
 end
 
 -- Nodes of a quorum -----------------------------------------------------------------------------------------
@@ -1467,10 +1449,9 @@ else
   if op == 'pause' then answer = pause(cjson.decode(ARGV[4])) end
   if op == 'remove' then answer = remove_waiter(ARGV[4], ARGV[5]) end
   if op == 'start' then answer = note_start(ARGV[4], ARGV[5]) end
-  if op == 'mark' then answer = raise_mark(ARGV[4], ARGV[5]) end
-  if op == 'dismiss' then answer = dismiss(ARGV[4]) end
+  if op == 'set' then answer = set_fields(ARGV[4], ARGV[5]) end
   if op == 'restore' then answer = restore(cjson.decode(ARGV[4])) end
-  if op == 'forget' then answer = forget(ARGV[4]) end
+  if op == 'forget' then answer = forget(ARGV[4], ARGV[5]) end
   if op == 'unlock' then answer = unlock(ARGV[4] == '1', ARGV[5], 6) end
 end
 

@@ -6,6 +6,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::error::RequestError;
 use super::pool::RequestOptions;
+use super::record::JOB_FIELDS;
 use super::reply::{self, Reply};
 use super::{Address, RedisStore};
 use crate::model::{Fence, Key, LAYOUT, LeaseId, Timestamp};
@@ -18,8 +19,8 @@ const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 /// How long a free key is kept, as in the scripts.
 const KEPT: Duration = Duration::from_hours(30 * 24);
 
-/// The fields of a record that exist while the key is free.
-const KEPT_FIELDS: [&str; 20] = [
+/// The fields of a record that exist while the key is free, besides those of its job.
+const KEPT_FIELDS: [&str; 13] = [
     "fence",
     "layout",
     "last_ticket",
@@ -28,15 +29,8 @@ const KEPT_FIELDS: [&str; 20] = [
     "evictions",
     "success",
     "secondary_success",
-    "schedule",
-    "scheduled_success",
-    "attempt",
-    "starts",
-    "dismissed",
-    "marks",
     "sequence",
     "removed",
-    "forgotten",
     "refused",
     "interventions",
     "pauses_seen",
@@ -105,7 +99,9 @@ impl RedisStore {
                 [fields, events]
             };
             let (pairs, _) = fields.as_chunks();
-            let kept = pairs.iter().filter(|[name, _]| KEPT_FIELDS.contains(&name.as_str()));
+            let is_kept =
+                |name: &str| KEPT_FIELDS.contains(&name) || JOB_FIELDS.iter().any(|(other, _)| *other == name);
+            let kept = pairs.iter().filter(|[name, _]| is_kept(name));
             let number = |wanted: &str| pairs.iter().find(|[name, _]| name == wanted)?[1].parse::<u64>().ok();
             if let Some(layout) = number("layout").filter(|layout| *layout > LAYOUT.into()) {
                 let message = format!("a newer dlock wrote the record of '{key}' (layout {layout}); upgrade this one");

@@ -15,12 +15,14 @@ mod doctor;
 mod error;
 mod fan_out;
 mod id_copies;
+mod job;
 mod joint_observer;
 mod list;
 mod membership;
 mod names;
 mod pool;
 pub(super) mod quorum;
+mod record;
 mod reply;
 mod request;
 pub(super) mod ring;
@@ -51,7 +53,8 @@ pub use address::Address;
 use address::Endpoint;
 use arguments::micros;
 use pool::RequestOptions;
-use reply::{Reply, ScriptReply, StoredRecord};
+use record::StoredRecord;
+use reply::{Reply, ScriptReply};
 use request::Request;
 use router::Router;
 use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
@@ -365,22 +368,12 @@ impl Store for RedisStore {
     }
 
     fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        let reply = match note {
-            JobNote::Start { level, starts } => {
-                let args = [&*level.secret(), &json!(starts).to_string()];
-                self.run_script_for(None, self.address.replicas, key, "start", &args, within)
-            }
-            JobNote::Dismiss(dismissed) => {
-                let args = [&*json!(dismissed).to_string()];
-                self.run_script_for(None, self.address.replicas, key, "dismiss", &args, within)
-            }
-            JobNote::Mark(mark) => self.run_script(key, "mark", &[mark.name(), &mark.rank.to_string()], within),
-        };
-        reply.and_then(|reply| reply.is("noted")).map_err(|failure| self.store_error(failure))
+        self.apply_note(key, note, within).map_err(|failure| self.store_error(failure))
     }
 
     fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        let reply = self.run_script(key, "forget", &[&json!(state).to_string()], self.timeout);
+        let reply =
+            self.run_script(key, "forget", &[&json!(state).to_string(), &arguments::job_fields()], self.timeout);
         reply.and_then(|reply| reply.is("forgotten")).map_err(|failure| self.store_error(failure))
     }
 

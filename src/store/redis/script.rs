@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "c6f561872a32e6bb9e9ecb5340c25703bb996909";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "3f71fbb52eceeac56c7e71e9bc9d4ea4d504f8bd";
 
 #[cfg(test)]
 mod tests {

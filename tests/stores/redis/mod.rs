@@ -11,6 +11,7 @@ mod eviction;
 mod failover;
 mod freeze;
 mod groups;
+mod job_notes;
 mod network;
 mod oracle;
 mod partition;

@@ -1,0 +1,80 @@
+//! Applies the rules of a job, which the lock script does not have.
+//!
+//! The client reads the fields of the job, applies the rule of the model, and sets the fields that the rule has changed. The
+//! script refuses that write if a field of the job has changed since the read. Then the client begins again. Heartbeats and
+//! waiters change none of these fields, so they cannot delay such a write.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::RedisStore;
+use super::error::RequestError;
+use super::record::{self, JOB_FIELDS};
+use super::reply::Reply;
+use crate::model::{JobNote, Key, Record, Timestamp};
+use crate::os::clock::BootInstant;
+use crate::os::time_limit;
+
+impl RedisStore {
+    /// Applies a note, and returns whether it had an effect.
+    pub(super) fn apply_note(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, RequestError> {
+        let replicas = if matches!(note, JobNote::Mark(_)) { 0 } else { self.address.replicas };
+        if let JobNote::Start { level, starts } = note {
+            // A start only depends on the lease, so it needs no read.
+            let values = json!({ "starts": json!(starts).to_string() }).to_string();
+            return self.run_script_for(None, replicas, key, "start", &[&level.secret(), &values], within)?.is("noted");
+        }
+        self.change_job(key, replicas, within, |job, now| job.note_job(&now, note))
+    }
+
+    /// Applies a rule to the job of a key, and returns whether it had an effect. An effect must reach this number of `replicas`.
+    ///
+    /// `rule` gets a record with only the [`JOB_FIELDS`], and the time of the server. It runs again after a lost race.
+    fn change_job(
+        &self,
+        key: &Key,
+        replicas: u32,
+        within: Duration,
+        rule: impl Fn(&mut Record, Timestamp) -> bool,
+    ) -> Result<bool, RequestError> {
+        let until = BootInstant::now().after(time_limit::shorten(within));
+        loop {
+            let read = self.run_script_for(None, 0, key, "look", &["record"], until.left());
+            let read = read.map_err(RequestError::unchanged)?;
+            let (now, stored) = read.read(Reply::record_fields)?;
+            let before = read.read(|_| record::parse_job(key, &stored))?;
+            let mut after = before.clone();
+            let has_effect = rule(&mut after, now);
+
+            let expected = JOB_FIELDS.iter().map(|(name, _)| (*name, or_false(stored.get(*name).cloned())));
+            let expected = expected.collect::<Value>().to_string();
+            let values = if has_effect { changes(&before, &after).to_string() } else { String::new() };
+            // A rule without an effect is sent, too. Like each write, it removes ended leases, and fails on a replica.
+            let written = self.run_script_for(None, replicas, key, "set", &[&expected, &values], until.left())?;
+            if !written.is("changed")? {
+                return Ok(has_effect);
+            }
+            if until.left().is_zero() {
+                return Err(RequestError::Contended.unchanged());
+            }
+        }
+    }
+}
+
+/// Returns the new texts of the job's fields that differ between two records.
+fn changes(before: &Record, after: &Record) -> Value {
+    let (before, after) = (json!(before), json!(after));
+    let mut values = Map::new();
+    for (name, encoding) in JOB_FIELDS {
+        if before.get(name) != after.get(name) {
+            values.insert(name.into(), or_false(after.get(name).map(|value| encoding.encode(value))));
+        }
+    }
+    values.into()
+}
+
+/// Returns the text of a field, or `false`, by which the script knows a missing field.
+fn or_false(text: Option<String>) -> Value {
+    text.map_or(false.into(), Value::from)
+}
