@@ -129,7 +129,7 @@ impl RedisStore {
 
     /// Returns the slots and names of both indexes of each slot.
     ///
-    /// A server may have evicted the index of all keys. The other one lacks keys that only older versions hold.
+    /// A server may have evicted the index of all keys. The other one lacks the free keys.
     fn indexes(&self, slots: &[u16]) -> Vec<(u16, String)> {
         slots.iter().flat_map(|slot| [(*slot, self.index_name(*slot)), (*slot, self.in_use_name(*slot))]).collect()
     }

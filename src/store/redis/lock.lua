@@ -191,7 +191,7 @@ local function find_level(id)
   end
 end
 
--- Returns whether a record or a part of a queue may have a TTL.
+-- Returns whether a record or its events may have a TTL.
 --
 -- This counts as a write that needs no memory. Before Redis 7, no command in dlock's ACL rule can tell whether there is
 -- a TTL, so the answer is always true.
@@ -823,8 +823,9 @@ do
       local start = start_of(other)
       local last, values = last_use(start .. 'record', start .. 'life')
       if last and last <= now - LONG_OVER then
-        local seconds = time_to_keep(values, start .. 'events')
-        for _, part in ipairs({'record', 'queue', 'waiters', 'life'}) do call('EXPIRE', start .. part, seconds) end
+        call('EXPIRE', start .. 'record', time_to_keep(values, start .. 'events'))
+        -- The dead waiters go at once. A new waiter could join a queue with a TTL, and be evicted with it.
+        for _, part in ipairs({'queue', 'waiters', 'life'}) do call('DEL', start .. part) end
         call('ZREM', in_use, other)
       else
         call('ZADD', in_use, int(last or now), other)
@@ -976,24 +977,6 @@ do
     return ticket, admitted
   end
 
-  -- Removes the TTL that an older version of dlock gave the queue.
-  --
-  -- Before Redis 7 this would rewrite the whole queue for each waiter, so there the queue keeps its TTL until it is
-  -- empty. A waiter that loses its place enters the queue again.
-  local function keep_line()
-    if not redis.REDIS_VERSION_NUM then return end
-    for _, name in ipairs({queue, waiters, life}) do
-      if may_expire(name) then
-        local is_hash = name == waiters
-        local all = is_hash and call('HGETALL', name) or call('ZRANGE', name, 0, -1, 'WITHSCORES')
-        -- ZADD takes the score first.
-        for at = 1, is_hash and 0 or #all, 2 do all[at], all[at + 1] = all[at + 1], all[at] end
-        call('DEL', name)
-        in_batches(is_hash and 'HSET' or 'ZADD', name, all)
-      end
-    end
-  end
-
   -- Returns the build number in the data of a user, and the key for which it counts if that is another one.
   local function build_of(info)
     local main, number = info:match('"build_of":%[(".-"),(%d+)%]')
@@ -1083,7 +1066,6 @@ do
       dismiss_all(ask.terms)
     end
     call('ZADD', life, later(ask.good_for), ask.lease)
-    if not ticket then keep_line() end
     return {'queued', call('ZRANK', queue, ask.lease)}
   end
 end
@@ -1390,7 +1372,7 @@ do
     if not stays then call('EXPIRE', record, op == 'unlock' and time_to_keep(fields, events) or KEPT) end
   end
 
-  -- Stores a schedule, and removes the TTL that the key had before or got from an older version of dlock.
+  -- Stores a schedule, and removes the TTL that the key had before.
   function set_schedule(text)
     if fields.schedule ~= text then changed.schedule, changed.last_ticket = text, next_ticket() end
     call('ZADD', in_use, '+inf', key)
@@ -1517,8 +1499,8 @@ for what, value in pairs(counts) do changed[what] = int(value) end
 local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or is_kept()
 local last = int(last_end())
 
--- Each node of a ring or a cluster has the id of the store. An older dlock would list these copies, and would wait for
--- their release before it changes the nodes of a ring.
+-- Each node of a ring or a cluster has the id of the store. These copies are not listed, so a change of a ring's nodes
+-- does not wait for their release.
 local is_listed = key ~= 'dlock:id:ring' and not key:find('^dlock:id:%d+$')
 
 -- Update the indexes before the record. If the server refuses one of these commands, no lease is left behind.

@@ -6,7 +6,7 @@ pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "3f71fbb52eceeac56c7e71e9bc9d4ea4d504f8bd";
+pub(super) const LOCK_SCRIPT_SHA1: &str = "deb8e23374d3f2afd7aceaf80d7b9cfb9f543292";
 
 #[cfg(test)]
 mod tests {

@@ -128,29 +128,50 @@ fn quorum_nodes_keep_the_fence_of_a_key_that_was_just_released() {
 }
 
 #[test(all(redis), calm)]
-fn dlock_removes_the_ttl_that_an_older_version_gave_a_lock() {
+fn a_renewal_removes_the_ttl_of_a_record() {
     for program in installed([REDIS, VALKEY, REDIS_6, REDIS_8]) {
         let store = Store::on(Server::start(program, &[]));
         let mut own = store.server().connection();
         let mut lasts = |part: &str| own.ttl::<_, i64>(format!("dlock:{{k}}:{part}")).expect("a number") == -1;
-        let expire = |part: &str| store.server().ask(&["EXPIRE", &format!("dlock:{{k}}:{part}"), "2592000"]);
         let mut holder = store.holding("k", &["--ttl", "1s"], "echo ready; cat >/dev/null");
-        let first = store.waiting("k", &[], "echo in");
+        let waiter = store.waiting("k", &[], "echo in");
         for part in ["record", "queue", "waiters", "life"] {
             assert!(lasts(part), "{program}: {part}");
-            expire(part);
         }
+        store.server().ask(&["EXPIRE", "dlock:{k}:record", "2592000"]);
         wait_for("the holder to renew its lease", || lasts("record"));
-        let second = store.waiting("k", &[], "echo in");
-        // Redis 6.2 does not report which keys have a TTL.
-        for part in ["queue", "waiters", "life"].into_iter().filter(|_| program != REDIS_6) {
-            assert!(lasts(part), "{program}: {part}");
-        }
-        assert_eq!(store.queue("k"), [&first, &second].map(|waiter| waiter.pid().as_raw()));
         holder.close_stdin();
         holder.finish().is(0, "", "");
-        first.finish().is(0, "in\n", "");
-        second.finish().is(0, "in\n", "");
+        waiter.finish().is(0, "in\n", "");
+    }
+}
+
+#[test(quick(redis))]
+fn a_new_queue_of_an_abandoned_key_has_no_ttl() {
+    if !has(REDIS) {
+        return;
+    }
+    let server = Server::start(REDIS, &[]);
+    let store = RedisStore::new(&Address::parse(&server.url(), "/".as_ref()).expect("a URL"), WITHIN);
+    let start = Timestamp::from_micros(1_700_000_000_000_000);
+    let acquire = |name: &str, number| {
+        let ask = ask::ask(LeaseId::new([number; 16]), Duration::from_secs(30));
+        let ask = AcquireRequest { wait_mode: WaitMode::Attended, ..ask };
+        store.acquire(&Key::parse(name).expect("a key"), &ask, WITHIN).expect("the server answers");
+    };
+    let ttl = |part: &str| server.try_ask::<i64>(&["TTL", &format!("dlock:{{k}}:{part}")]).expect("a number");
+    // The server may evict any part that has a TTL.
+    for evicted in ["nothing", "record", "queue", "waiters", "life"] {
+        server.ask(&["FLUSHALL"]);
+        store.set_clock(Some(start));
+        (1..=3).for_each(|number| acquire("k", number));
+        store.set_clock(Some(start.after(Duration::from_secs(600))));
+        acquire("other", 4);
+        assert!(ttl("record") > 0);
+        server.ask(&["DEL", &format!("dlock:{{k}}:{evicted}")]);
+        // The first of these clients is a waiter that was frozen.
+        [3, 5, 6].into_iter().for_each(|number| acquire("k", number));
+        assert_eq!(["record", "queue", "waiters", "life"].map(ttl), [-1; 4], "without {evicted}");
     }
 }
 
