@@ -3,18 +3,13 @@
 //! By the id of a store, a client knows that it locks in the same store as the others.
 //! The id is the note of a pause of [`Key::store_id`]. So each store keeps it as it keeps pauses, and older versions do, too.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
-
-use nix::sys::signal::Signal;
 
 use crate::codes::FindingId;
 use crate::config::Setting;
 use crate::config::settings::Settings;
-use crate::events::event_loop::EventLoop;
 use crate::exit::{Code, ExitError};
 use crate::holder;
-use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::model::{Key, Pause, Record};
 use crate::store::diagnosis::Finding;
 use crate::store::{ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
@@ -142,38 +137,6 @@ pub(crate) fn check_id(settings: &Settings, store: &dyn Store, beside: Option<&K
 /// Only a directory is created when it is opened.
 pub(crate) fn mode_to_check(settings: &Settings, mode: OpenMode) -> OpenMode {
     if settings.store_id.is_some() && settings.store.value.directory().is_some() { OpenMode::Look } else { mode }
-}
-
-/// Opens the store for a wait with this `limit`. Logs in and checks its id as a part of that wait. A signal may end it.
-///
-/// `key` is the key that the caller wants, if it is only one.
-pub(crate) fn open_to_wait(
-    settings: &Settings,
-    mode: OpenMode,
-    key: Option<&Key>,
-    limit: &mut WaitLimit,
-    events: &mut EventLoop,
-) -> Result<ControlFlow<Signal, Arc<dyn Store>>, ExitError> {
-    let first_mode = mode_to_check(settings, mode);
-    let store = open_store(settings, first_mode)?;
-    if settings.store.value.has_plugin() {
-        // The time of the plug-in says nothing about the store, so the limit does not learn it.
-        if let Answer::Signal(signal) =
-            wait::read(&store, &mut { *limit }, events, |store| store.connections().log_in())?
-        {
-            store.close();
-            return Ok(ControlFlow::Break(signal));
-        }
-    }
-    if let Some(wanted) = &settings.store_id {
-        let beside = key.cloned();
-        match wait::read(&store, limit, events, move |store| StoredId::read(store, beside.as_ref()))? {
-            Answer::Found(found) => found.check(&*store, wanted)?,
-            Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
-            _ => check_id(settings, &*store, key)?,
-        }
-    }
-    Ok(ControlFlow::Continue(if first_mode == mode { store } else { open_store(settings, mode)? }))
 }
 
 impl From<ErrorKind> for Code {

@@ -3,7 +3,6 @@
 //! The lease outlives dlock and expires unless it is renewed, on every store. The script renews and releases it by its
 //! id.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::SystemTime;
 use std::{env, io, mem};
@@ -14,6 +13,7 @@ use serde_json::json;
 
 use crate::cli::args;
 use crate::config::settings::Settings;
+use crate::config::slips::Slip;
 use crate::config::{self, EnclosingLeases, RequestOptions};
 use crate::connect;
 use crate::events::event_loop::EventLoop;
@@ -21,12 +21,14 @@ use crate::exit::{self, Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
 use crate::holder::{Lease, LeaseSet};
 use crate::keeper::{Forked, Keeper, kept};
-use crate::model::{AcquireRequest, Key, Refusal};
+use crate::model::{AcquireRequest, Refusal};
 use crate::os::clock::BootInstant;
 use crate::os::{forced_exit, sys};
 use crate::output;
 use crate::run::lease::outlived_run::Fate;
 use crate::run::lease::own_script::OwnScript;
+use crate::run::lease::prepare::prepare;
+use crate::run::lease::stop::Stop;
 use crate::run::lease::{acquire, enclosing_run, obstacle, replace};
 use crate::run::lints;
 use crate::store::{OpenMode, Store};
@@ -50,27 +52,11 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
     forced_exit::arm();
     let (mut events, signals) = exit::listen_to_signals()?;
     let mut limit = WaitLimit::new(options.limits, BootInstant::now());
-    let store = match connect::open_to_wait(settings, OpenMode::Lock, Some(&options.key), &mut limit, &mut events)? {
-        ControlFlow::Continue(store) => store,
-        ControlFlow::Break(signal) => return Ok(end_by(signal, keeper, &options)),
+    let store = match open(settings, &mut options, unreported, &enclosing, &mut limit, &mut events) {
+        Ok(store) => store,
+        Err(Stop::Signal(signal)) => return Ok(end_by(signal, keeper, &options)),
+        Err(stop) => return stop.into_exit(),
     };
-    if let ControlFlow::Break(signal) = lints::show_once(unreported, &options.key, &store, &mut limit, &mut events)? {
-        return Ok(end_by(signal, keeper, &options));
-    }
-    acquire::check_mode(&options, &*store)?;
-    match check_enclosing_run(&enclosing, &options.key, &store, &mut limit, &mut events)? {
-        ControlFlow::Continue(None) => {}
-        ControlFlow::Continue(Some(refusal)) => return Ok(acquire::report_refusal(&options, refusal).0),
-        ControlFlow::Break(signal) => return Ok(end_by(signal, keeper, &options)),
-    }
-    if acquire.replace {
-        let keys = vec![options.key.clone()];
-        if let ControlFlow::Break(signal) =
-            replace::restrict(&mut options, keys, None, &store, &mut limit, &mut events)?
-        {
-            return Ok(end_by(signal, keeper, &options));
-        }
-    }
     let request = request(&options, &*store, keeper.as_ref(), &mut events)?;
     let claim = |joining| Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
     let claim = match acquire.while_pid {
@@ -174,21 +160,32 @@ fn check_not_misleading(args::Acquire { terms, while_pid, .. }: &args::Acquire) 
     Err(ExitError::usage(problem))
 }
 
-/// Returns why an enclosing run keeps this process from the key, unless a signal arrives first.
-fn check_enclosing_run(
+/// Opens the store, and takes the steps that precede the wait.
+fn open(
+    settings: &Settings,
+    options: &mut RequestOptions,
+    unreported: Vec<Slip>,
     enclosing: &EnclosingLeases,
-    key: &Key,
-    store: &Arc<dyn Store>,
     limit: &mut WaitLimit,
     events: &mut EventLoop,
-) -> Result<ControlFlow<Signal, Option<Refusal>>, ExitError> {
-    let Some(lease) = enclosing.lease(store.identity(), key) else { return Ok(ControlFlow::Continue(None)) };
-    Ok(Fate::look(enclosing, key, lease, store, limit, events)?.map_continue(|fate| match fate {
-        // The enclosing run holds the key until this process ends, so waiting would never succeed.
-        Fate::Held => Some(Refusal::TooDeep(0)),
-        Fate::Lost => Some(Refusal::Lost),
-        Fate::Finished => None,
-    }))
+) -> Result<Arc<dyn Store>, Stop> {
+    let key = options.key.clone();
+    let mut preparation = prepare(settings, OpenMode::Lock, Some(&key), limit, events)?;
+    lints::show_once(unreported, &key, &mut preparation)?;
+    acquire::check_mode(options, &*preparation.store)?;
+    if let Some(lease) = enclosing.lease(preparation.store.identity(), &key) {
+        let refuse = |refusal| Stop::Status(acquire::report_refusal(options, refusal).0);
+        match Fate::look(enclosing, &key, lease, &mut preparation)? {
+            // The enclosing run holds the key until this process ends, so waiting would never succeed.
+            Fate::Held => return Err(refuse(Refusal::TooDeep(0))),
+            Fate::Lost => return Err(refuse(Refusal::Lost)),
+            Fate::Finished => {}
+        }
+    }
+    if options.details.terms.replace {
+        replace::restrict(options, vec![key], None, &mut preparation)?;
+    }
+    Ok(preparation.store)
 }
 
 /// Returns the request for a lease that belongs to its owner or its keeper, if it has one.

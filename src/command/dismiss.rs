@@ -16,9 +16,10 @@ use crate::model::{JobNote, Key, OwnerInfo, Record, matches};
 use crate::output::{self, Level};
 use crate::store::{OpenMode, Reach, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::lease_end::LeaseEnd;
 use crate::view::many_keys::change_each;
 use crate::view::scan::Reader;
-use crate::view::{job_state, messages, paused_keys};
+use crate::view::{messages, paused_keys};
 
 /// The exit status if a name or a pattern has nothing to dismiss.
 const NOTHING: ExitStatus = ExitStatus::Code(1);
@@ -95,7 +96,7 @@ fn confirm(candidates: &[(Key, Candidate)]) -> Result<bool, ExitError> {
 impl Candidate {
     fn of(job: JobState, by: &OwnerInfo) -> Option<Self> {
         let note = JobNote::Dismiss(job.dismiss(by)?);
-        let failure = job.last_failure().map(|end| format!(" ({} on {})", job_state::ending_words(end), end.info.host));
+        let failure = job.last_failure().map(|end| format!(" ({} on {})", LeaseEnd::of(end).words(), end.info.host));
         let state = match job.first_undismissed().filter(|due| *due <= job.now) {
             Some(due) => format!("has had no success since it was due at {}", messages::local_time(due)),
             None => "has had no success in its last attempt".into(),

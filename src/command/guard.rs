@@ -9,7 +9,8 @@ use crate::codes::log_error;
 use crate::config::guard::GuardPlan;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::{Fence, FenceCheck, Key};
-use crate::run::{Plan, Run, RunReport, Stop, Supervision};
+use crate::run::lease::stop::Stop;
+use crate::run::{Plan, Run, RunReport, Supervision};
 use crate::store::{self, Store};
 
 /// Locks a resource and runs a command, unless its fencing token is stale.

@@ -17,6 +17,7 @@ use crate::store::{OpenMode, Reach};
 use crate::view::job_state::{self, CATCH_UP, LastAttempt};
 use crate::view::json::{SCHEMA, millis, schedule_json};
 use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::lease_end::LeaseEnd;
 use crate::view::scan::Reader;
 use crate::view::{messages, paused_keys};
 
@@ -118,7 +119,7 @@ fn result(job: JobState, attempt: Option<&LastAttempt>) -> String {
     let Some(attempt) = attempt else {
         return if job.has_waiter() { "a run waits for the key" } else { "no host has tried" }.into();
     };
-    match job.last_failure().map(job_state::ending_words) {
+    match job.last_failure().map(|end| LeaseEnd::of(end).words()) {
         Some(failure) if failure != attempt.words => format!("{failure}, then {}", attempt.words),
         _ => attempt.words.clone(),
     }

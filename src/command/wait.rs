@@ -1,6 +1,5 @@
 //! `dlock wait`: returns when a key is free. It only reads, so it takes no place in the queue and leaves no trace.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
@@ -16,6 +15,7 @@ use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::model::{Key, LevelId, Record, SkipReason, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::run::lease::own_script::OwnScript;
+use crate::run::lease::prepare::prepare;
 use crate::run::lease::{enclosing_run, wait_progress};
 use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 use crate::view::follow::{Update, follow};
@@ -38,9 +38,9 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
     } else {
         KeyFilter::Awaited(key.clone())
     };
-    let store = match connect::open_to_wait(settings, OpenMode::Look, filter.single(), &mut limit, &mut events)? {
-        ControlFlow::Continue(store) => store,
-        ControlFlow::Break(signal) => return Ok(ExitStatus::Signal(signal as i32)),
+    let store = match prepare(settings, OpenMode::Look, filter.single(), &mut limit, &mut events) {
+        Ok(preparation) => preparation.store,
+        Err(stop) => return stop.into_exit(),
     };
     let goal = FreeKey {
         settings: settings.clone(),

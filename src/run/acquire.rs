@@ -1,16 +1,15 @@
 //! The third step of a run: waits for all its keys, or for one of its pool, unless its job skips it.
 
 use std::mem;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use super::all_keys::{Acquisition, Busy};
 use super::lease::own_script::{self, OwnScript};
 use super::lease::skip::Skip;
+use super::lease::stop::Stop;
 use super::lease::{acquire, replace};
-use super::{Plan, Run, Stop, Supervision, advice, lints};
+use super::{Plan, Run, Supervision, advice, lints};
 use crate::connect::retry;
-use crate::holder::wait::{self, Answer};
 use crate::job::{JobState, Replacement, Stage};
 use crate::model::SkipReason;
 use crate::store::Store;
@@ -18,7 +17,8 @@ use crate::store::Store;
 impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(crate) fn acquire(&mut self) -> Result<(), Stop> {
-        self.report_slips()?;
+        let slips = mem::take(&mut self.plan.slips);
+        lints::show_once(slips, &self.plan.options.request.key, &mut self.supervision.preparation(&self.store))?;
         self.join_named_lease()?;
         self.check_job_early()?;
         acquire::check_mode(&self.plan.options.request, &*self.store)?;
@@ -48,27 +48,16 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn report_slips(&mut self) -> Result<(), Stop> {
-        let Supervision { limit, events, .. } = &mut self.supervision;
-        let slips = mem::take(&mut self.plan.slips);
-        match lints::show_once(slips, &self.plan.options.request.key, &self.store, limit, events)? {
-            ControlFlow::Continue(()) => Ok(()),
-            ControlFlow::Break(signal) => Err(self.report.end_by(signal)),
-        }
-    }
-
     /// Lets the run enter the lease that its script has put into `DLOCK_LEASE`, if that holds one of its keys.
     fn join_named_lease(&mut self) -> Result<(), Stop> {
         // `dlock guard` has a store of its own.
         let Some(lease) = self.plan.enclosing.named().filter(|_| self.plan.may_outlive) else { return Ok(()) };
         let (keys, terms) = (self.plan.keys(), self.plan.options.request.details.terms.clone());
         let read = move |store: &dyn Store| own_script::key_of(store, &keys, lease, &terms);
-        let Supervision { limit, events, .. } = &mut self.supervision;
-        match wait::read(&self.store, limit, events, read)? {
-            Answer::Found(Some(key)) => Ok(self.plan.join_script(&*self.store, &key, lease)?),
-            Answer::Signal(signal) => Err(self.report.end_by(signal)),
-            _ => Ok(()),
+        if let Some(key) = self.supervision.preparation(&self.store).read(read)?.flatten() {
+            self.plan.join_script(&*self.store, &key, lease)?;
         }
+        Ok(())
     }
 
     /// Ends a run that its job leaves out anyway. This read is the first part of the wait.
@@ -78,13 +67,11 @@ impl Run<'_> {
         }
         let key = self.plan.options.request.key.clone();
         let read = move |store: &dyn Store| store.inspect_head(&key);
-        let Supervision { limit, events, .. } = &mut self.supervision;
         let store = &*self.store;
-        let record = match wait::read(&self.store, limit, events, read.clone())? {
-            Answer::Found(record) => record,
-            Answer::Signal(signal) => return Err(self.report.end_by(signal)),
-            _ if self.plan.catch_up.is_some() => retry(&self.plan.settings, store, || read(store))?,
-            _ => return Ok(()),
+        let record = match self.supervision.preparation(&self.store).read(read.clone())? {
+            Some(record) => record,
+            None if self.plan.catch_up.is_some() => retry(&self.plan.settings, store, || read(store))?,
+            None => return Ok(()),
         };
         self.plan.find_job(record.as_ref())?;
         let request = &self.plan.options.request;
@@ -118,11 +105,7 @@ impl Run<'_> {
                 return Ok(());
             }
         };
-        let Supervision { limit, events, .. } = &mut self.supervision;
-        match replace::restrict(&mut options.request, keys, time, &self.store, limit, events)? {
-            ControlFlow::Continue(()) => Ok(()),
-            ControlFlow::Break(signal) => Err(self.report.end_by(signal)),
-        }
+        replace::restrict(&mut options.request, keys, time, &mut self.supervision.preparation(&self.store))
     }
 
     /// Skips the run because a key is still taken, or because the job does not need it any more.

@@ -1,6 +1,7 @@
 //! The fourth step of a run: checks, with all keys held, whether the command still has to start.
 
-use super::{Plan, Run, Stop, confirm};
+use super::lease::stop::Stop;
+use super::{Plan, Run, confirm};
 use crate::connect;
 
 impl Run<'_> {

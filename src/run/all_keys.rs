@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::confirm;
 use super::lease::outlived_run::Fate;
 use super::lease::own_script::OwnScript;
+use super::lease::stop::Stop;
 use super::lease::turn::{self, Turn};
 use super::lease::{acquire, enclosing_run, obstacle};
 use super::report::{self, RunReport};
 use super::requests::Requests;
-use super::{Stop, confirm};
 use crate::codes::{log_info, log_warn};
 use crate::config::settings::Settings;
 use crate::config::{EnclosingLeases, RequestOptions, RunOptions};
@@ -273,7 +274,7 @@ impl Acquisition<'_> {
                 self.report.set_outcome(outcome, message);
                 return Err(Stop::Status(status));
             }
-            Answer::Signal(signal) => return Err(self.report.end_by(signal)),
+            Answer::Signal(signal) => return Err(Stop::Signal(signal)),
         };
         log_info!(Acquired, "acquired '{}' with fencing token {}", lease.key(), lease.fence());
         Ok(Waited::Lease(lease))

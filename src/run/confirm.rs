@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::Stop;
+use super::lease::stop::Stop;
 use super::lease::{acquire, obstacle};
 use super::report::{Outcome, RunReport};
 use crate::codes::log_error;

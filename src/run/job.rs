@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::job_messages::JobMessages;
 use super::lease::skip::{Skip, Trace};
-use super::{RunReport, Stop, confirm};
+use super::lease::stop::Stop;
+use super::{RunReport, confirm};
 use crate::child::Environment;
 use crate::codes::log_info;
 use crate::config::{RequestOptions, RunOptions};
@@ -253,7 +254,7 @@ impl Job {
         lease: &Lease,
         options: &RequestOptions,
         report: &mut RunReport,
-        check: impl FnOnce(&mut RunReport) -> Result<(), Stop>,
+        check: impl FnOnce() -> Result<(), Stop>,
     ) -> Result<(), Stop> {
         let Some(start) = &self.start else { return Ok(()) };
         let note = start_note(lease, start, start.starts.count);
@@ -263,7 +264,7 @@ impl Job {
             return Err(confirm::report_loss(&self.key, report));
         }
         self.messages().report_missed_times(start);
-        check(report).inspect_err(|_| take_back(lease, start))?;
+        check().inspect_err(|_| take_back(lease, start))?;
         if let Some((deadline, late)) = start.deadline
             && host_time() > deadline
         {

@@ -7,7 +7,7 @@ use crate::exit::{Code, ExitError};
 use crate::job::{Calendar, Cause, Check, Clocks, Late, Line, MAX_PASSED_OVER, Problem, Rule, Start};
 use crate::model::{Key, Occurrence, SkipReason, Timestamp};
 use crate::output::{self, Level};
-use crate::view::job_state::ending_words;
+use crate::view::lease_end::LeaseEnd;
 use crate::view::messages;
 
 /// The advice for jobs that share a key, as they have shared a lock file.
@@ -63,7 +63,7 @@ impl JobMessages<'_> {
             Cause::Exhausted { count, failure } => {
                 let attempts = messages::count(count.into(), "attempt");
                 let time = own(|occurrence| occurrence.time);
-                let failure = failure.map(|end| format!(" ({} on {})", ending_words(end), end.info.host));
+                let failure = failure.map(|end| format!(" ({} on {})", LeaseEnd::of(end).words(), end.info.host));
                 format!(
                     "'{key}' has had {attempts} for {time} without a success{}; to run it again, add '--catch-up'",
                     failure.unwrap_or_default()
@@ -94,14 +94,14 @@ impl JobMessages<'_> {
             }
             Cause::JustFailed { failure, left } if self.line.retry_after.is_some() => format!(
                 "'{key}' has just failed ({} on {}); '--retry-after' allows the next attempt in {}",
-                ending_words(failure),
+                LeaseEnd::of(failure).words(),
                 failure.info.host,
                 messages::span(left)
             ),
             Cause::JustFailed { failure, left } => format!(
                 "'{key}' has just failed ({} on {}); other hosts skip it for {} more, so that they do not use up all \
                  attempts at once",
-                ending_words(failure),
+                LeaseEnd::of(failure).words(),
                 failure.info.host,
                 messages::span(left)
             ),

@@ -1,16 +1,12 @@
 //! Reports the slips in a line: always to a user who watches, and otherwise once for a key, so that cron sends one mail.
 
 use std::io::{self, IsTerminal};
-use std::ops::ControlFlow;
-use std::sync::Arc;
 
-use nix::sys::signal::Signal;
-
+use super::lease::prepare::Preparation;
+use super::lease::stop::Stop;
 use crate::codes::log_info;
 use crate::config::slips::Slip;
-use crate::events::event_loop::EventLoop;
 use crate::holder::REQUEST_TIMEOUT;
-use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::model::{JobNote, Key, MarkName};
 use crate::output::{self, Level};
 use crate::store::{Store, StoreError};
@@ -24,25 +20,17 @@ pub(crate) fn show(slips: Vec<Slip>, is_check: bool) -> Vec<Slip> {
     Vec::new()
 }
 
-/// Prints each slip that the record of `key` has no mark for. The requests are the first part of a wait with this `limit`.
-pub(crate) fn show_once(
-    slips: Vec<Slip>,
-    key: &Key,
-    store: &Arc<dyn Store>,
-    limit: &mut WaitLimit,
-    events: &mut EventLoop,
-) -> Result<ControlFlow<Signal>, StoreError> {
+/// Prints each slip that the record of `key` has no mark for.
+pub(crate) fn show_once(slips: Vec<Slip>, key: &Key, preparation: &mut Preparation) -> Result<(), Stop> {
     if slips.is_empty() {
-        return Ok(ControlFlow::Continue(()));
+        return Ok(());
     }
     let key = key.clone();
-    match wait::read(store, limit, events, move |store| raise_marks(&slips, &key, store))? {
-        Answer::Found(new) => new.iter().for_each(print),
-        Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
-        // The time is over, so the next run warns.
-        _ => {}
+    // If the time is over, the next run warns.
+    if let Some(new) = preparation.read(move |store| raise_marks(&slips, &key, store))? {
+        new.iter().for_each(print);
     }
-    Ok(ControlFlow::Continue(()))
+    Ok(())
 }
 
 /// Returns the slips whose marks this run is the first to raise. A store that takes no write does not end the run here.

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use self::advice::Manner;
 pub(crate) use self::dry_run::program::{Search, check as check_program};
 use self::lease::acquire::release_all;
-use self::lease::skip::Skip;
+use self::lease::stop::Stop;
 pub(crate) use self::open::Supervision;
 use self::outage::Window;
 pub(crate) use self::plan::Plan;
@@ -40,7 +40,7 @@ pub(crate) use self::report::{RunReport, check_file as check_report_file, with_r
 use crate::cli::args;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 
 /// Runs a command under a key. Writes a report if the user wants one.
 pub(crate) fn run(args: args::Run, global: &args::Global) -> Result<ExitStatus, ExitError> {
@@ -102,32 +102,5 @@ impl Run<'_> {
             release_all(leases, &|_| None, matches!(stop, Stop::Error(_)));
         }
         result
-    }
-}
-
-/// Why a run ends without its command.
-pub(crate) enum Stop {
-    /// The run is skipped. [`Run::step`] prints the message and stores the trace.
-    Skip(Box<Skip>),
-    /// dlock has reported the reason, and exits with this status.
-    Status(ExitStatus),
-    Error(ExitError),
-}
-
-impl From<Skip> for Stop {
-    fn from(skip: Skip) -> Self {
-        Self::Skip(Box::new(skip))
-    }
-}
-
-impl From<ExitError> for Stop {
-    fn from(error: ExitError) -> Self {
-        Self::Error(error)
-    }
-}
-
-impl From<StoreError> for Stop {
-    fn from(error: StoreError) -> Self {
-        Self::Error(error.into())
     }
 }

@@ -1,16 +1,16 @@
 //! The second step of a run: starts the guardian, and opens the store.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use nix::sys::signal::Signal;
 
 use super::lease::outlived_run::Fate;
+use super::lease::prepare::{Preparation, prepare};
+use super::lease::stop::Stop;
 use super::pool::KeyPool;
-use super::{Plan, Run, RunReport, Stop};
+use super::{Plan, Run, RunReport};
 use crate::child::Guardian;
 use crate::codes::log_error;
-use crate::connect;
 use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::LeaseSet;
@@ -47,18 +47,14 @@ impl<'a> Run<'a> {
         let key = &plan.options.request.key;
         let only_key = (plan.options.also.is_empty() && plan.pool.is_none()).then_some(key);
         let Supervision { limit, events, .. } = &mut supervision;
-        let store = match connect::open_to_wait(&plan.settings, OpenMode::Lock, only_key, limit, events)? {
-            ControlFlow::Continue(store) => store,
-            ControlFlow::Break(signal) => return Err(report.end_by(signal)),
-        };
-        report.set_store(store.identity(), asked);
-        for (key, lease) in plan.enclosing_leases(&*store) {
-            match Fate::look(&plan.enclosing, &key, lease, &store, limit, events)? {
-                ControlFlow::Continue(Fate::Finished) => plan.enclosing.forget(lease),
-                ControlFlow::Continue(Fate::Held | Fate::Lost) => {}
-                ControlFlow::Break(signal) => return Err(report.end_by(signal)),
+        let mut preparation = prepare(&plan.settings, OpenMode::Lock, only_key, limit, events)?;
+        report.set_store(preparation.store.identity(), asked);
+        for (key, lease) in plan.enclosing_leases(&*preparation.store) {
+            if Fate::look(&plan.enclosing, &key, lease, &mut preparation)? == Fate::Finished {
+                plan.enclosing.forget(lease);
             }
         }
+        let store = preparation.store;
         plan.refuse_nested_job(&*store)?;
         Ok(Self::new(plan, supervision, store, report))
     }
@@ -69,6 +65,11 @@ impl<'a> Run<'a> {
 }
 
 impl Supervision {
+    /// Returns the access to `store` for the requests that precede the wait.
+    pub(super) fn preparation(&mut self, store: &Arc<dyn Store>) -> Preparation<'_> {
+        Preparation { store: Arc::clone(store), limit: &mut self.limit, events: &mut self.events }
+    }
+
     /// Lets a signal stop the command with all its processes, in place of being forwarded.
     pub(crate) const fn stop_on(&mut self, signal: Signal) {
         self.guardian.stop_signal = Some(signal);

@@ -1,7 +1,8 @@
 //! Lets a run with `--cron` end quietly if the store is down while its job could not start anyway.
 
+use super::Plan;
 use super::lease::skip::Skip;
-use super::{Plan, Stop};
+use super::lease::stop::Stop;
 use crate::codes::MessageCode;
 use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
-use super::Stop;
 use super::all_keys::{Acquisition, Waited};
 use super::lease::own_script::OwnScript;
 use super::lease::skip::Skip;
+use super::lease::stop::Stop;
 use super::lease::turn::{self, Turn};
 use super::lease::{acquire, enclosing_run, wait_progress};
 use crate::cli::args;

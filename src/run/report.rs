@@ -6,10 +6,9 @@ use std::path::Path;
 use std::time::SystemTime;
 use std::{io, process};
 
-use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::Stop;
+use super::lease::stop::Stop;
 use super::report_file::Destination;
 use crate::codes::log_error;
 use crate::config::{self, RunOptions};
@@ -162,23 +161,17 @@ impl RunReport {
         self.end = Some((outcome, message.into()));
     }
 
-    /// Records that a signal has arrived before the command started, and returns the end of the run.
-    pub(super) fn end_by(&mut self, signal: Signal) -> Stop {
-        self.set_outcome(Outcome::Signal, None);
-        Stop::Status(ExitStatus::Signal(signal as i32))
-    }
-
-    /// Turns the `result` of a run into that of its subcommand. Records the reason and the message of a skipped run.
+    /// Turns the `result` of a run into that of its subcommand. Records a signal or a skip.
     pub(crate) fn conclude(&mut self, result: Result<ExitStatus, Stop>) -> Result<ExitStatus, ExitError> {
-        match result {
-            Ok(status) | Err(Stop::Status(status)) => Ok(status),
-            Err(Stop::Error(error)) => Err(error),
+        match &result {
+            Err(Stop::Signal(_)) => self.set_outcome(Outcome::Signal, None),
             Err(Stop::Skip(skip)) => {
-                self.set_outcome(Outcome::Busy, skip.message);
-                self.reason = Some(skip.reason);
-                Ok(ExitStatus::Code(skip.exit_code))
+                self.set_outcome(Outcome::Busy, skip.message.clone());
+                self.reason = Some(skip.reason.clone());
             }
+            _ => {}
         }
+        result.or_else(Stop::into_exit)
     }
 
     /// Records the scheduled time that the run is for.

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::job::Job;
 use super::lease::skip::Skip;
-use super::{Plan, Run, RunReport, Stop, Supervision};
+use super::lease::stop::Stop;
+use super::{Plan, Run, Supervision};
 use crate::child::Environment;
 use crate::codes::MessageCode;
 use crate::config::RequestOptions;
@@ -43,8 +44,8 @@ impl Run<'_> {
     pub(crate) fn start_with(&mut self, mut environment: Environment) -> Result<(), Stop> {
         environment.extend(self.environment_for_reentry());
         let request = &self.plan.options.request;
-        let check = |report: &mut RunReport| self.supervision.check_signal_and_time(request, report);
-        check(self.report)?;
+        let check = || self.supervision.check_signal_and_time(request);
+        check()?;
         if let Some(job) = &self.plan.job {
             job.record_attempt(&self.leases[&request.key], request, self.report, check)?;
         }
@@ -108,9 +109,9 @@ impl Run<'_> {
 
 impl Supervision {
     /// Ends the run if a signal has arrived, or if the requests after the wait have outlasted `-w`.
-    fn check_signal_and_time(&self, request: &RequestOptions, report: &mut RunReport) -> Result<(), Stop> {
+    fn check_signal_and_time(&self, request: &RequestOptions) -> Result<(), Stop> {
         if let Some(signal) = self.signals.signal() {
-            return Err(report.end_by(signal));
+            return Err(Stop::Signal(signal));
         }
         if let Some(wait) = request.limits.wait
             && self.limit.is_missed(BootInstant::now())

@@ -85,7 +85,10 @@ pub(super) fn start(
         };
         let is_about_hosts = matches!(notification.subject, Subject::Hosts(_));
         let is_shared = is_about_hosts || !notification.messages().is_empty();
-        let shared = (options.may_log_in && is_shared).then(|| sending.send_once());
+        let shared = (options.may_log_in && is_shared).then(|| {
+            log::set_max_level(log::LevelFilter::Error);
+            records::with_store(&jobs.settings, |store| sending.send_once(store))
+        });
         let has_store_failed = matches!(shared, Some(Err(_)));
         let delivery = match shared {
             Some(Ok(delivery)) => delivery,
@@ -125,10 +128,8 @@ struct Review {
 
 impl<'a> Sending<'a> {
     /// Sends the notification under its lock, or without one that the store refuses. After an error, the command has not run.
-    fn send_once(&mut self) -> Result<Delivery, ExitError> {
-        log::set_max_level(log::LevelFilter::Error);
+    fn send_once(&mut self, store: &dyn Store) -> Result<Delivery, ExitError> {
         let settings = &self.jobs.settings;
-        let store = &*records::open_again(settings)?;
         let lock = match &self.notification.subject {
             Subject::Group(_) => self.lock_of_group(),
             Subject::Hosts(notice) => notice.lock.clone(),
@@ -146,7 +147,6 @@ impl<'a> Sending<'a> {
             Err(error) if error.is_temporary() => Err(error),
             Err(error) => self.send_unless_sent(store).inspect(|_| self.warn_of_repetition(&error)),
         };
-        store.close();
         Ok(result?)
     }
 

@@ -18,7 +18,8 @@ use crate::config;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::SkipReason;
 use crate::output::{self, Level};
-use crate::run::{self, Stop};
+use crate::run;
+use crate::run::lease::stop::Stop;
 
 /// Runs the job with this `name`. A job that has succeeded runs only `again`.
 pub(crate) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Global) -> Result<ExitStatus, ExitError> {

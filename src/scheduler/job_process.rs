@@ -32,7 +32,8 @@ use crate::model::Fence;
 use crate::os::clock::BootInstant;
 use crate::os::{channel, forced_exit};
 use crate::output;
-use crate::run::{self, Plan, Run, RunReport, Stop, Supervision};
+use crate::run::lease::stop::Stop;
+use crate::run::{self, Plan, Run, RunReport, Supervision};
 use crate::view::messages;
 
 /// The signal by which the loop stops a command. The process forwards all others, as each run does.

@@ -12,7 +12,7 @@ use super::alarm_text::{self, Text};
 use super::fork::{self, Parent};
 use super::jobs::{Job, Jobs};
 use super::outage::{Trouble, about_record};
-use super::records::{KEYS_AT_ONCE, open_again, read};
+use super::records::{KEYS_AT_ONCE, read, with_store};
 use super::{competitors, look_log};
 use crate::connect::retry;
 use crate::exit::ExitError;
@@ -115,17 +115,18 @@ pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::
         if !health.is_first {
             log::set_max_level(log::LevelFilter::Error);
         }
-        let store = match open_again(&jobs.settings) {
-            Ok(store) => store,
-            Err(error) => return finish(Err(error)),
-        };
-        let reading = Reading { jobs, store: &*store, parent };
-        // A write that gets no answer must not delay the jobs that are due.
-        thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, || reading.read_again(questions)) {
-            Ok(_) => finish(reading.look(questions, health, level)),
-            Err(error) => finish(Err(ExitError::os("cannot start a thread", &error))),
+        let opened = with_store(&jobs.settings, |store| {
+            let reading = Reading { jobs, store, parent };
+            // A write that gets no answer must not delay the jobs that are due.
+            thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, || reading.read_again(questions)) {
+                Ok(_) => finish(reading.look(questions, health, level)),
+                Err(error) => finish(Err(ExitError::os("cannot start a thread", &error))),
+            });
+            Ok(())
         });
-        store.close();
+        if opened.is_err() {
+            finish(opened);
+        }
     })
 }
 

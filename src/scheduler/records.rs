@@ -1,7 +1,5 @@
 //! Opens the store for a child of the loop, and reads the records of jobs.
 
-use std::sync::Arc;
-
 use crate::config::settings::Settings;
 use crate::connect::open;
 use crate::exit::{Code, ExitError};
@@ -13,13 +11,19 @@ use crate::store::{ErrorKind, OpenMode, Store, StoreError};
 /// How many records are in memory at once.
 pub(super) const KEYS_AT_ONCE: usize = 500;
 
-/// Opens the store of the loop with its present password.
-pub(super) fn open_again(settings: &Settings) -> Result<Arc<dyn Store>, ExitError> {
+/// Opens the store of the loop with its present password, passes it to `work`, and closes it.
+pub(super) fn with_store<T>(
+    settings: &Settings,
+    work: impl FnOnce(&dyn Store) -> Result<T, ExitError>,
+) -> Result<T, ExitError> {
     let mut settings = settings.clone();
     let address = settings.read_store_again()?;
     check_store(&settings.store.value.identity(), &address.identity())?;
     settings.store.value = address;
-    open(&settings, OpenMode::Lock)
+    let store = open(&settings, OpenMode::Lock)?;
+    let result = work(&*store);
+    store.close();
+    result
 }
 
 /// Fails if a file with the URL names another store than at the start of the loop. Both stores would run each job.

@@ -60,11 +60,7 @@ pub(super) fn start(task: Task) -> io::Result<fork::Child> {
     fork::start(c"lock-report", |parent| {
         Parent::share_fate();
         log::set_max_level(log::LevelFilter::Error);
-        let answer = records::open_again(&task.jobs.settings).and_then(|store| {
-            let result = Reporting { task, store: &*store, pid }.perform();
-            store.close();
-            result
-        });
+        let answer = records::with_store(&task.jobs.settings, |store| Reporting { task, store, pid }.perform());
         let answer: Answer = answer.map_err(|error| Trouble::of(&error));
         parent.send(&answer);
     })

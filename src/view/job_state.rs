@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use super::lease_end::LeaseEnd;
 use super::messages;
 use crate::config;
 use crate::exit::ExitError;
 use crate::job::{Attempt, GRACE, JobState};
-use crate::model::{CommandExit, Event, EventKind, OwnerInfo, Record, Timestamp};
+use crate::model::{CommandExit, Event, OwnerInfo, Record, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 
 /// The columns of the table of `dlock status`, which has a row for each job.
@@ -60,30 +61,8 @@ impl<'a> LastAttempt<'a> {
 
     /// Returns the attempt that has ended with this event.
     pub(super) fn ended(end: &'a Event) -> Self {
-        let (result, words) = match (&end.kind, &end.ending) {
-            (EventKind::Expired, _) => ("expired", "expired: its dlock died or lost the store".into()),
-            (EventKind::Released, Some(ending)) => {
-                let result = if ending.is_success() { "succeeded" } else { "failed" };
-                (result, exit_words(ending).unwrap_or_else(|| "killed".into()))
-            }
-            _ => ("unlocked", "unlocked".into()),
-        };
-        Self { at: end.began(), info: &end.info, result, words, ending: end.ending.as_ref() }
-    }
-}
-
-/// Returns how an attempt has ended, say `exit 3`.
-pub(crate) fn ending_words(end: &Event) -> String {
-    LastAttempt::ended(end).words
-}
-
-/// Returns how a command has ended, or `None` if it has neither an exit code nor a signal.
-pub(crate) fn exit_words(ending: &CommandExit) -> Option<String> {
-    match ending.exit {
-        Some(0) if ending.stopped => Some("stopped by a signal".into()),
-        Some(0) if ending.details().has_run_on => Some("ran on".into()),
-        Some(code) => Some(format!("exit {code}")),
-        None => ending.signal.map(|number| format!("signal {number}")),
+        let how = LeaseEnd::of(end);
+        Self { at: end.began(), info: &end.info, result: how.name(), words: how.words(), ending: end.ending.as_ref() }
     }
 }
 

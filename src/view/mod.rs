@@ -8,6 +8,7 @@ pub(crate) mod job_state;
 pub(crate) mod jobs;
 pub(crate) mod json;
 pub(crate) mod key_filter;
+pub(crate) mod lease_end;
 pub(crate) mod lost_times;
 pub(crate) mod many_keys;
 pub(crate) mod messages;

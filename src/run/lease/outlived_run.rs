@@ -2,15 +2,10 @@
 //!
 //! `sbatch` passes the variables of a run on to a job that starts later.
 
-use std::ops::ControlFlow;
-use std::sync::Arc;
-
-use nix::sys::signal::Signal;
-
+use super::prepare::Preparation;
+use super::stop::Stop;
 use crate::config::EnclosingLeases;
-use crate::events::event_loop::EventLoop;
 use crate::exit::Code;
-use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::model::{CommandExit, Event, EventKind, Key, LeaseId, Record};
 use crate::store::{Store, StoreError};
 
@@ -31,25 +26,20 @@ impl Fate {
         Ok(store.inspect(key)?.map_or(Self::Lost, |record| Self::of(&record, lease)))
     }
 
-    /// Reads the state of `lease` as the first part of a wait with this `limit`, unless a signal arrives first.
+    /// Finds the state of `lease` before a wait.
     pub(crate) fn look(
         enclosing: &EnclosingLeases,
         key: &Key,
         lease: LeaseId,
-        store: &Arc<dyn Store>,
-        limit: &mut WaitLimit,
-        events: &mut EventLoop,
-    ) -> Result<ControlFlow<Signal, Self>, StoreError> {
+        preparation: &mut Preparation,
+    ) -> Result<Self, Stop> {
         // Most nested runs are on the host of the outer run, and need no request.
         if enclosing.has_live_holder(lease) {
-            return Ok(ControlFlow::Continue(Self::Held));
+            return Ok(Self::Held);
         }
         let key = key.clone();
-        Ok(match wait::read(store, limit, events, move |store| Self::read(store, &key, lease))? {
-            Answer::Found(fate) => ControlFlow::Continue(fate),
-            Answer::Signal(signal) => ControlFlow::Break(signal),
-            _ => ControlFlow::Continue(Self::Held),
-        })
+        let fate = preparation.read(move |store| Self::read(store, &key, lease))?;
+        Ok(fate.unwrap_or(Self::Held))
     }
 
     /// Returns the state of a `lease` of `dlock acquire`. A lease that the record does not know counts as finished.

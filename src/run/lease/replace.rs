@@ -1,23 +1,19 @@
 //! Prepares a request with `--replace`. The store sees one key at a time, and does not know where a run comes from.
 
-use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::signal::Signal;
-
+use super::prepare::Preparation;
+use super::stop::Stop;
 use super::{acquire, enclosing_run};
 use crate::config::RequestOptions;
-use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::pauses;
-use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::job;
 use crate::model::{Key, Obstacle, Record, Request, Timestamp};
 use crate::store::Store;
 
 /// What a request may replace.
-enum Reach {
+enum Replaceable {
     Nothing,
     /// Only the earlier waiters with `--replace`.
     Waiters,
@@ -35,7 +31,7 @@ pub(crate) fn demand(options: &mut RequestOptions) -> Result<(), ExitError> {
     Ok(())
 }
 
-/// Lets a request with `--replace` spare the holders that it must not stop, unless a signal arrives first.
+/// Lets a request with `--replace` spare the holders that it must not stop.
 ///
 /// It spares all if one of its `keys` is held around this process, or if it could not get all keys anyway. With a
 /// schedule, it spares the holders for `time` and later.
@@ -43,13 +39,11 @@ pub(crate) fn restrict(
     options: &mut RequestOptions,
     keys: Vec<Key>,
     time: Option<Timestamp>,
-    store: &Arc<dyn Store>,
-    limit: &mut WaitLimit,
-    events: &mut EventLoop,
-) -> Result<ControlFlow<Signal>, ExitError> {
+    preparation: &mut Preparation,
+) -> Result<(), Stop> {
     let main = options.key.clone();
     let terms = options.details.terms.clone();
-    let request = acquire::new_request(options, &**store)?;
+    let request = acquire::new_request(options, &*preparation.store)?;
     let reach = move |store: &dyn Store| {
         let mut records = Vec::new();
         for key in &keys {
@@ -62,25 +56,24 @@ pub(crate) fn restrict(
             records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&Request::of(&request)));
         let is_superseded = keys.len() > 1 && matches!(obstacle, Some(Obstacle::Superseded(..)));
         if is_nested || is_superseded {
-            return Ok(Reach::Nothing);
+            return Ok(Replaceable::Nothing);
         }
         let is_paused = !terms.ignore_pause && has_pause_behind_holder(&records);
         let is_reserved = terms.sequence.is_some() && has_owner_of_further_key(&records, &main);
         if is_paused || is_reserved {
-            return Ok(Reach::Waiters);
+            return Ok(Replaceable::Waiters);
         }
         if keys.first() == Some(&main) {
-            return Ok(Reach::Holders(time));
+            return Ok(Replaceable::Holders(time));
         }
-        Ok(Reach::Holders(time.map(|time| job::spares_since_at_further_key(&records, &main, time))))
+        Ok(Replaceable::Holders(time.map(|time| job::spares_since_at_further_key(&records, &main, time))))
     };
-    match wait::read(store, limit, events, reach)? {
-        Answer::Found(Reach::Holders(since)) => options.details.terms.spares_since = since,
-        Answer::Found(Reach::Nothing) => withdraw(options),
-        Answer::Signal(signal) => return Ok(ControlFlow::Break(signal)),
-        _ => options.details.terms.spares_since = Some(Timestamp::default()),
+    match preparation.read(reach)? {
+        Some(Replaceable::Holders(since)) => options.details.terms.spares_since = since,
+        Some(Replaceable::Nothing) => withdraw(options),
+        Some(Replaceable::Waiters) | None => options.details.terms.spares_since = Some(Timestamp::default()),
     }
-    Ok(ControlFlow::Continue(()))
+    Ok(())
 }
 
 /// Turns `--replace` into `--first`, so that the request neither stops a holder nor supersedes a waiter.

@@ -8,8 +8,9 @@ use crate::job::{JobState, Month};
 use crate::model::{Counts, Failure, Key, Period, Timestamp, Unit};
 use crate::output::{self, width};
 use crate::view::json::{SCHEMA, time};
+use crate::view::lease_end::LeaseEnd;
+use crate::view::messages;
 use crate::view::picture::{Activity, Style};
-use crate::view::{job_state, messages};
 
 const TITLES: [&str; 6] = ["DAY (UTC)", "OK", "FAILED", "LOST", "MISSED", "LONGEST"];
 
@@ -82,7 +83,7 @@ impl<'a> Daily<'a> {
             lines.extend([String::new(), style.bold("LAST FAILURES")]);
         }
         for end in self.failures.iter().map(Failure::to_event) {
-            let how = end.ending.as_ref().and_then(job_state::exit_words).unwrap_or_else(|| "lost".into());
+            let how = LeaseEnd::of(&end).exit_words().unwrap_or_else(|| "lost".into());
             lines.push(format!("{}  {how} on {}", messages::local_time(end.at), output::escape(&end.info.host)));
         }
         lines.iter().map(|line| line.trim_end().to_owned() + "\n").collect()

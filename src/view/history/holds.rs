@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::model::{Event, EventKind, Fence, Holder, OwnerInfo, Record, RunResult, Timestamp};
-use crate::view::job_state::exit_words;
+use crate::view::lease_end::LeaseEnd;
 
 /// Groups the events and the current holders of a record by hold, oldest first.
 ///
@@ -132,14 +132,14 @@ impl<'a> HoldHistory<'a> {
                 (None, None) => self.events.last().map_or("ended", |event| event.kind.name()).into(),
             };
         };
-        let outcome = match (&end.kind, &end.ending, revoked_by) {
-            (EventKind::Evicted, ..) if is_replacement(end) => stop(end),
+        let outcome = match (&end.kind, revoked_by) {
+            (EventKind::Evicted, _) if is_replacement(end) => stop(end),
             // The lease of a script is taken at once even without `--force`.
-            (EventKind::Evicted, ..) => format!("unlocked at once by {}", by(end)),
-            (EventKind::Resumed, ..) => format!("paused, resumed by {}", by(end)),
+            (EventKind::Evicted, _) => format!("unlocked at once by {}", by(end)),
+            (EventKind::Resumed, _) => format!("paused, resumed by {}", by(end)),
             // The command may have succeeded before its holder learned of the unlock.
-            (_, _, Some(stop)) if end.result() != Some(RunResult::Ok) => stop,
-            (kind, ending, _) => ending.as_ref().and_then(exit_words).unwrap_or_else(|| kind.name().into()),
+            (_, Some(stop)) if end.result() != Some(RunResult::Ok) => stop,
+            (kind, _) => LeaseEnd::of(end).exit_words().unwrap_or_else(|| kind.name().into()),
         };
         if cooling { format!("{outcome}, cooling") } else { outcome }
     }

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::Job;
 use crate::job::{Month, Standing};
-use crate::model::{Counts, Event, EventKind, Period, RunResult, Timestamp, Unit};
+use crate::model::{Counts, Period, Timestamp, Unit};
+use crate::view::messages;
 use crate::view::picture::Activity;
-use crate::view::{job_state, messages};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -59,16 +59,6 @@ pub(super) const fn colour_of(standing: Standing) -> Activity {
         Standing::Running => Activity::Running,
         Standing::Dismissed | Standing::New => Activity::Idle,
         Standing::Ok => Activity::Succeeded,
-    }
-}
-
-/// Returns how a run has ended, say `exit 3`. Returns `None` if it has succeeded.
-pub(super) fn cause(end: &Event) -> Option<String> {
-    match &end.ending {
-        _ if end.result() == Some(RunResult::Ok) => None,
-        Some(ending) if ending.exit == Some(0) => Some("stopped".into()),
-        None if end.kind == EventKind::Expired => Some("lost".into()),
-        _ => Some(job_state::ending_words(end)),
     }
 }
 

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::cells::{Day, cause, colour_of, last_days, short_host, short_span, word};
+use super::cells::{Day, colour_of, last_days, short_host, short_span, word};
 use super::{Found, Job, Search, Today};
 use crate::exit::ExitError;
 use crate::job::{HostEntry, HostGroup, HostState, Month, Standing};
 use crate::model::{Failure, Holder, Key, OwnerInfo, Record, Timestamp, Unit};
 use crate::output::{self, print_parts};
 use crate::view::key_filter::Gaps;
+use crate::view::lease_end::cause;
 use crate::view::picture::Activity;
 use crate::view::waiting_holders::WaitingHolders;
 use crate::view::{host_groups, json, messages};

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::cells::{cause, colour_of, last_days, short_host, short_span, word};
+use super::cells::{colour_of, last_days, short_host, short_span, word};
 use super::{Job, Run, Today};
 use crate::job::{Month, Standing};
 use crate::model::{Key, Unit};
 use crate::output::{Column, Narrowing, Table, Terminal, width};
+use crate::view::lease_end::cause;
 use crate::view::picture::{Activity, Style};
 
 /// The width from which on the table shows all days that the store has.
