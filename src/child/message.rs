@@ -14,13 +14,13 @@ pub(super) enum GuardianMessage {
     ///
     /// The message may carry file descriptors that show the store that the holder is alive. The guardian keeps them
     /// until all processes of the command have ended.
-    Start(Vec<(String, Option<Value>)>, Option<Duration>),
+    Start { env: Vec<(String, Option<Value>)>, deadline: Option<Duration> },
     /// Kill all processes of the command at this time since boot, or never. This replaces the previous deadline.
     Deadline(Option<Duration>),
     /// Close the file descriptors of `Start`, because dlock is about to release the leases of a running command.
     CloseSignsOfLife,
     /// Forward the signal with this number to the command. dlock has received it at this time since boot.
-    Pass(i32, Duration),
+    Pass { number: i32, at: Duration },
     /// Ask all processes of the command to end, and kill the remaining ones after this time.
     Stop(Duration),
     /// Kill all processes of the command.

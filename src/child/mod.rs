@@ -36,7 +36,7 @@ pub(crate) use self::message::Work;
 use self::message::{GuardianMessage, Report};
 pub(crate) use self::process_tree::children_of;
 pub(crate) use self::relay::SAME_SENDER;
-use self::supervise::State;
+use self::supervise::RunState;
 pub use self::supervise::{Policy, StopReason};
 pub(crate) use self::supervisor::Supervisor;
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
@@ -199,11 +199,11 @@ impl Guardian {
         self.command_may_run.store(true, Ordering::Relaxed);
         let deadline = deadlines.earliest().map(|(deadline, _)| deadline);
         let env = env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect();
-        channel::send(&self.socket, &GuardianMessage::Start(env, self.kill_time(deadline)), signs_of_life)
+        channel::send(&self.socket, &GuardianMessage::Start { env, deadline: self.kill_time(deadline) }, signs_of_life)
     }
 
     /// Kills all processes of the command without the guardian. They are `overdue` if the guardian was late with a stop.
-    fn kill_orphans(&self, state: &mut State, command: Option<Pid>, overdue: bool) {
+    fn kill_orphans(&self, state: &mut RunState, command: Option<Pid>, overdue: bool) {
         let give_up_at = state.give_up_at(BootInstant::now());
         process_tree::kill_all(None, &self.previous_children, give_up_at, warn_of_protected, |pid, status| {
             if Some(pid) == command {
@@ -279,7 +279,7 @@ impl Guardian {
     fn send(&self, message: &GuardianMessage) -> Result<(), SyscallError> {
         let Err(error) = channel::send(&self.socket, message, &[]) else { return Ok(()) };
         match (error.kind(), message) {
-            (ErrorKind::WouldBlock, GuardianMessage::Pass(number, _)) => {
+            (ErrorKind::WouldBlock, GuardianMessage::Pass { number, .. }) => {
                 log_warn!(SystemError, "cannot forward signal {number} to the command: the guardian is busy or frozen");
                 Ok(())
             }

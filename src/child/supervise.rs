@@ -1,6 +1,6 @@
 //! Decides what to do about each event while a command runs.
 //!
-//! [`State::next`] takes an event and returns actions. It does no I/O, so tests can check every sequence of events.
+//! [`RunState::next`] takes an event and returns actions. It does no I/O, so tests can check every sequence of events.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::os::enclosing_runs::Awaited;
 /// It only has to kill processes then. A guardian that takes longer is frozen, and dlock takes over.
 const GUARDIAN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reason for an expiry after [`State::forget_leases`].
+/// The reason for an expiry after [`RunState::forget_leases`].
 const NOT_CONFIRMED: &str = "the store did not confirm in time that the command may run on";
 
 /// The limits of a run.
@@ -45,17 +45,27 @@ impl Policy {
 /// The reason why dlock stops a command. It takes precedence over the exit status of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// A lease was lost, for this reason. The lease is `None` if it is not known which one.
+    /// A lease was lost.
     ///
     /// All leases also count as lost if the kernel refuses a call that dlock needs to guard the command.
-    Lost(Option<LeaseNumber>, String),
-    /// The holder was asked to release a lease, by this user if known.
-    Revoked(LeaseNumber, Option<String>),
+    Lost {
+        /// This is `None` if it is not known which lease was lost.
+        lease: Option<LeaseNumber>,
+        /// The reason, for a message.
+        why: String,
+    },
+    /// The holder was asked to release a lease.
+    Revoked {
+        /// The lease to release.
+        lease: LeaseNumber,
+        /// The user who has asked, if known.
+        by: Option<String>,
+    },
     /// The command ran longer than allowed.
     MaxRun,
 }
 
-/// An action that the caller of [`State`] has to take.
+/// An action that the caller of [`RunState`] has to take.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
     /// Tell the user why the command is stopped.
@@ -89,7 +99,7 @@ enum Phase {
 
 /// The state of a run.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct RunState {
     policy: Policy,
     phase: Phase,
     max_run_at: Option<BootInstant>,
@@ -110,7 +120,7 @@ pub(super) struct State {
     pub(super) has_killed_overdue: bool,
 }
 
-impl State {
+impl RunState {
     pub(super) fn new(policy: Policy, deadlines: JointDeadline, now: BootInstant) -> Self {
         let max_run_at = policy.max_run.map(|span| now.after(span));
         let (phase, tree_deadline) = (Phase::Running, None);
@@ -142,7 +152,7 @@ impl State {
         earliest
     }
 
-    /// Returns when [`State::tick`] must be called.
+    /// Returns when [`RunState::tick`] must be called.
     pub(super) fn due(&self) -> Option<BootInstant> {
         match self.phase {
             Phase::Running => self.max_run_at,
@@ -170,8 +180,8 @@ impl State {
             Event::Signal(signal) => self.signal(now, signal),
             // The heartbeat of a lease that dlock gave up before this run may still send events.
             Event::Lost(lease, _) | Event::Revoked(lease, _) if !self.deadlines.includes(lease) => Vec::new(),
-            Event::Lost(lease, why) => self.stop_for(now, StopReason::Lost(Some(lease), why)),
-            Event::Revoked(lease, by) => self.stop_for(now, StopReason::Revoked(lease, by)),
+            Event::Lost(lease, why) => self.stop_for(now, StopReason::Lost { lease: Some(lease), why }),
+            Event::Revoked(lease, by) => self.stop_for(now, StopReason::Revoked { lease, by }),
             Event::Renewed(lease, deadline) if matches!(self.stop_reason, None | Some(StopReason::MaxRun)) => {
                 self.deadlines.extend(lease, deadline);
                 vec![Action::SetDeadline(self.apply_deadline())]
@@ -183,7 +193,7 @@ impl State {
 
     /// Returns the actions after a failed system call, for the reason `why`. The command is stopped whatever the policy.
     pub(super) fn fail(&mut self, now: BootInstant, why: String) -> Vec<Action> {
-        let stop_reason = StopReason::Lost(None, why);
+        let stop_reason = StopReason::Lost { lease: None, why };
         self.stop_reason = Some(stop_reason.clone());
         let stop = (!self.is_stopping()).then(|| self.stop(now));
         // The stop comes first: without `poll`, writing a message has no time limit.
@@ -210,7 +220,7 @@ impl State {
     }
 
     pub(super) fn stop_for(&mut self, now: BootInstant, stop_reason: StopReason) -> Vec<Action> {
-        let stop = self.policy.stop_when_lost || !matches!(stop_reason, StopReason::Lost(..));
+        let stop = self.policy.stop_when_lost || !matches!(stop_reason, StopReason::Lost { .. });
         let mut actions = Vec::new();
         if matches!(self.stop_reason, None | Some(StopReason::MaxRun)) && stop_reason != StopReason::MaxRun
             || self.stop_reason.is_none()
@@ -256,7 +266,7 @@ impl State {
             ChildEvent::Expired => {
                 let lease = self.deadlines.earliest().map(|(_, lease)| lease);
                 let why = if self.deadlines.is_empty() { NOT_CONFIRMED } else { NOT_IN_TIME };
-                let mut actions = self.stop_for(now, StopReason::Lost(lease, why.into()));
+                let mut actions = self.stop_for(now, StopReason::Lost { lease, why: why.into() });
                 // The guardian has already begun to kill the process tree.
                 actions.retain(|action| !matches!(action, Action::Stop(_)));
                 actions
@@ -277,7 +287,7 @@ impl State {
 
     /// Returns when dlock stops to wait for processes that it kills `now`. With its lease, it keeps the key until they have ended.
     pub(super) fn give_up_at(&self, now: BootInstant) -> Option<BootInstant> {
-        matches!(self.stop_reason, Some(StopReason::Lost(Some(_), _))).then(|| now.after(GUARDIAN_TIMEOUT))
+        matches!(self.stop_reason, Some(StopReason::Lost { lease: Some(_), .. })).then(|| now.after(GUARDIAN_TIMEOUT))
     }
 
     /// Returns whether neither dlock nor the user has asked the command to end, and no lease is lost.
@@ -297,7 +307,7 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::{Action, Awaited, Policy, State, StopReason};
+    use super::{Action, Awaited, Policy, RunState, StopReason};
     use crate::events::event::{ChildEvent, Event, Status};
     use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
     use crate::os::clock::{BootInstant, Deadline};
@@ -314,12 +324,12 @@ mod tests {
         START.after(Duration::from_secs(seconds))
     }
 
-    fn state(stop_when_lost: bool, max_run: Option<u64>) -> State {
+    fn state(stop_when_lost: bool, max_run: Option<u64>) -> RunState {
         let max_run = max_run.map(Duration::from_secs);
         let policy = Policy { stop_when_lost, kill_after: KILL_AFTER, max_run, awaited: Awaited::Work };
         let mut deadlines = JointDeadline::default();
         deadlines.add(*LEASE, None);
-        State::new(policy, deadlines, START)
+        RunState::new(policy, deadlines, START)
     }
 
     fn lost() -> Event {
@@ -361,7 +371,7 @@ mod tests {
     #[test]
     fn a_lost_lease_stops_the_command_and_all_its_processes() {
         let mut state = state(true, None);
-        let stop_reason = StopReason::Lost(Some(*LEASE), "gone".into());
+        let stop_reason = StopReason::Lost { lease: Some(*LEASE), why: "gone".into() };
         assert_eq!(state.next(START, lost()), [Action::Announce(stop_reason.clone()), Action::Stop(KILL_AFTER)]);
         assert_eq!(state.next(START, lost()), [], "it is announced once");
         assert_eq!(
@@ -390,9 +400,9 @@ mod tests {
         assert_eq!(state.tick(after(10)), [Action::Announce(StopReason::MaxRun), Action::Stop(KILL_AFTER)]);
         assert_eq!(
             state.next(after(11), Event::Revoked(*LEASE, None)),
-            [Action::Announce(StopReason::Revoked(*LEASE, None))]
+            [Action::Announce(StopReason::Revoked { lease: *LEASE, by: None })]
         );
-        assert_eq!(state.stop_reason, Some(StopReason::Revoked(*LEASE, None)));
+        assert_eq!(state.stop_reason, Some(StopReason::Revoked { lease: *LEASE, by: None }));
     }
 
     #[test]
@@ -430,7 +440,7 @@ mod tests {
     fn a_missed_deadline_is_a_lost_lease_that_the_guardian_handles() {
         let mut state = state(true, None);
         let actions = state.next(START, child(ChildEvent::Expired));
-        assert!(matches!(actions[..], [Action::Announce(StopReason::Lost(..))]), "{actions:?}");
+        assert!(matches!(actions[..], [Action::Announce(StopReason::Lost { .. })]), "{actions:?}");
         let _ = state.next(START, child(ChildEvent::Ended(Status::Killed(9))));
         assert_eq!(state.next(START, child(ChildEvent::Gone)), [Action::Finish]);
     }
@@ -441,11 +451,11 @@ mod tests {
         let mut deadlines = JointDeadline::default();
         deadlines.add(*LEASE, Some(at(0)));
         deadlines.add(other, Some(at(1)));
-        let mut state = State::new(policy, deadlines, START);
+        let mut state = RunState::new(policy, deadlines, START);
         assert_eq!(state.next(START, Event::Renewed(other, at(9))), [Action::SetDeadline(Some(at(0)))]);
         assert_eq!(state.next(START, Event::Renewed(*LEASE, at(10))), [Action::SetDeadline(Some(at(9)))]);
         assert_eq!(state.next(START, Event::Lost(LeaseNumber::unique(), "released".into())), []);
-        let stop_reason = StopReason::Revoked(other, None);
+        let stop_reason = StopReason::Revoked { lease: other, by: None };
         let actions = state.next(START, Event::Revoked(other, None));
         assert_eq!(actions, [Action::Announce(stop_reason), Action::Stop(KILL_AFTER)]);
         assert_eq!(state.next(START, lost()), []);

@@ -1,4 +1,4 @@
-//! Carries out the actions that [`State`] decides on while a command runs.
+//! Carries out the actions that [`RunState`] decides on while a command runs.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -7,7 +7,7 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use super::message::{GuardianMessage, Work};
-use super::supervise::{Action, State};
+use super::supervise::{Action, RunState};
 use super::waiting_signals::WaitingSignals;
 use super::{Guardian, News, Outcome, StopReason, release_stdin, release_stdout, warn_of_kill, warn_of_protected};
 use crate::events::event::Event;
@@ -18,7 +18,7 @@ use crate::os::clock::BootInstant;
 /// The supervision of a command, which the caller may interrupt.
 pub(crate) struct Supervisor<'a> {
     guardian: &'a Guardian,
-    state: State,
+    state: RunState,
     actions: VecDeque<Action>,
     waiting_signals: WaitingSignals,
     command: Option<Pid>,
@@ -34,7 +34,7 @@ pub(crate) struct Supervisor<'a> {
 impl<'a> Supervisor<'a> {
     /// Begins to supervise a command whose leases last until their `deadlines`.
     pub(crate) fn new(guardian: &'a Guardian, deadlines: JointDeadline) -> Self {
-        let mut state = State::new(guardian.policy, deadlines, BootInstant::now());
+        let mut state = RunState::new(guardian.policy, deadlines, BootInstant::now());
         state.stop_signal = guardian.stop_signal;
         Self {
             guardian,
@@ -115,7 +115,7 @@ impl<'a> Supervisor<'a> {
 
     /// Treats the leases as lost after that release has failed.
     pub(crate) fn lose_lease(&mut self, why: String) {
-        self.actions.extend(self.state.stop_for(BootInstant::now(), StopReason::Lost(None, why)));
+        self.actions.extend(self.state.stop_for(BootInstant::now(), StopReason::Lost { lease: None, why }));
     }
 
     fn learn(&mut self, news: News) {
@@ -171,7 +171,7 @@ impl<'a> Supervisor<'a> {
         if self.state.has_killed_overdue {
             warn_of_kill(guardian.policy.kill_after);
         }
-        let State { status, failed, .. } = self.state;
+        let RunState { status, failed, .. } = self.state;
         // After a failure or the death of the guardian, dlock may have missed the report of the start.
         let may_have_started = self.is_orphaned || guardian.has_failed() && !self.is_refused;
         let started = self.command.is_some() || may_have_started && failed.is_none();

@@ -35,7 +35,8 @@ impl WaitingSignals {
         if self.is_empty() || may_wait && channel::is_congested(socket) {
             return Vec::new();
         }
-        let message = |(signal, at): (Signal, BootInstant)| GuardianMessage::Pass(signal as i32, at.as_duration());
+        let message =
+            |(signal, at): (Signal, BootInstant)| GuardianMessage::Pass { number: signal as i32, at: at.as_duration() };
         mem::take(&mut self.0).into_iter().map(message).collect()
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Witness {
 #[derive(Serialize, Deserialize)]
 enum Statement {
     /// The signal with this number has arrived at this time since boot.
-    Received(i32, Duration),
+    Received { number: i32, at: Duration },
     /// All signals that had arrived before a question have been reported.
     Answer,
 }
@@ -80,7 +80,7 @@ impl Witness {
         let mut signals = Vec::new();
         for (statement, _) in iter::from_fn(next) {
             match statement {
-                Statement::Received(number, at) => signals.push((number, BootInstant::since_boot(at))),
+                Statement::Received { number, at } => signals.push((number, BootInstant::since_boot(at))),
                 Statement::Answer => self.has_answered = true,
             }
         }
@@ -121,7 +121,7 @@ fn report_signals(socket: &OwnedFd, signals: &SignalFd) -> io::Result<()> {
             return Ok(());
         }
         while let Some(info) = signals.read_signal()? {
-            tell(Statement::Received(info.ssi_signo.cast_signed(), BootInstant::now().as_duration()))?;
+            tell(Statement::Received { number: info.ssi_signo.cast_signed(), at: BootInstant::now().as_duration() })?;
         }
         if is_asked {
             tell(Statement::Answer)?;

@@ -12,8 +12,8 @@ use nix::unistd::{Pid, getppid};
 use serde_json::json;
 
 use crate::cli::args;
+use crate::config::lints::Lint;
 use crate::config::settings::Settings;
-use crate::config::slips::Slip;
 use crate::config::{self, EnclosingLeases, RequestOptions};
 use crate::connect;
 use crate::events::event_loop::EventLoop;
@@ -37,7 +37,7 @@ use crate::view::json::{SCHEMA, millis, rfc3339};
 /// Acquires a lease for the calling process and prints its id.
 pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Result<ExitStatus, ExitError> {
     let settings = &Settings::from_args(global)?;
-    let unreported = lints::show(config::slips::of_line(global, settings), false);
+    let unreported = lints::show(config::lints::of_line(global, settings), false);
     if !sys::has_stdout() {
         return Err(ExitError::new(Code::Os, "cannot print the lease id: stdout is closed or cannot be written to"));
     }
@@ -164,7 +164,7 @@ fn check_not_misleading(args::Acquire { terms, while_pid, .. }: &args::Acquire) 
 fn open(
     settings: &Settings,
     options: &mut RequestOptions,
-    unreported: Vec<Slip>,
+    unreported: Vec<Lint>,
     enclosing: &EnclosingLeases,
     limit: &mut WaitLimit,
     events: &mut EventLoop,

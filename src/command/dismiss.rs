@@ -28,7 +28,7 @@ const NOTHING: ExitStatus = ExitStatus::Code(1);
 struct Candidate {
     note: JobNote,
     /// What the user sees before the question, and after the write.
-    trouble: String,
+    state: String,
     outlook: String,
     is_running: bool,
 }
@@ -87,7 +87,7 @@ fn why_nothing(pattern: &str, jobs: &[(Key, Option<Candidate>)], store: &dyn Sto
 
 fn confirm(candidates: &[(Key, Candidate)]) -> Result<bool, ExitError> {
     for (key, candidate) in candidates {
-        output::print_always(Level::Info, MessageCode::Dismissed, &format!("'{key}' {}", candidate.trouble));
+        output::print_always(Level::Info, MessageCode::Dismissed, &format!("'{key}' {}", candidate.state));
     }
     let question = format!("give up the past times of {}?", messages::count(candidates.len() as u64, "job"));
     output::confirm(&question).map_err(|error| ExitError::os("cannot ask for confirmation", &error))
@@ -108,7 +108,7 @@ impl Candidate {
             .map(|next| format!("; it is due again at {}", messages::local_time(next)));
         Some(Self {
             note,
-            trouble: state + &failure.unwrap_or_default(),
+            state: state + &failure.unwrap_or_default(),
             outlook: next.unwrap_or_default(),
             is_running: job.running_attempt().is_some(),
         })

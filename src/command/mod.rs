@@ -123,7 +123,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
     // These verbs acquire no key that could remember a warning.
     let settings = || {
         let settings = Settings::from_args(&cli.global)?;
-        lints::show(config::slips::of_line(&cli.global, &settings), is_check);
+        lints::show(config::lints::of_line(&cli.global, &settings), is_check);
         Ok::<_, ExitError>(settings)
     };
     let settings_for = |lease: &args::LeaseArgs| {

@@ -34,13 +34,13 @@ const COLUMNS: [Column; 7] = [
 
 /// The steps that fit the table to a narrow terminal. The job and its result stay.
 const NARROWING: [Narrowing; 8] = [
-    Narrowing::Cut("WHO", 12),
-    Narrowing::Cut("RESULT", 24),
+    Narrowing::Cut { title: "WHO", limit: 12 },
+    Narrowing::Cut { title: "RESULT", limit: 24 },
     Narrowing::Drop("SCHEDULE"),
     Narrowing::Drop("LAST RUN"),
     Narrowing::Drop("ATTEMPTS"),
     Narrowing::Drop("WHO"),
-    Narrowing::Cut("RESULT", 12),
+    Narrowing::Cut { title: "RESULT", limit: 12 },
     Narrowing::Drop("DUE"),
 ];
 

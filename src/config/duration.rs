@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_that_may_be_a_slip_is_doubted() {
+    fn a_span_that_may_be_a_mistake_is_doubted() {
         let ambiguity = |text: &str| ambiguity(text, parse_duration("--ttl", text).expect(text));
         assert_eq!(ambiguity("5M").as_deref(), Some("5 months; 5 minutes are '5m'"));
         assert_eq!(ambiguity("1h 10 M").as_deref(), Some("10 months; 10 minutes are '10m'"));

@@ -151,7 +151,7 @@ mod tests {
     use super::intended;
 
     #[test]
-    fn a_slip_is_known_from_a_name_of_something_else() {
+    fn a_typo_is_known_from_a_name_of_something_else() {
         for (name, known) in [
             ("DLOCK_STOREFILE", "DLOCK_STORE_FILE"),
             ("DLOCK_STORE_FIEL", "DLOCK_STORE_FILE"),

@@ -34,7 +34,7 @@ pub(crate) enum Narrowing {
     /// Omits the column.
     Drop(&'static str),
     /// Cuts the cells of the column, at most down to this width.
-    Cut(&'static str, usize),
+    Cut { title: &'static str, limit: usize },
 }
 
 /// A line of text.
@@ -170,7 +170,7 @@ impl Table {
         let resolve = |step: &Narrowing| {
             let (title, limit) = match *step {
                 Narrowing::Drop(title) => (title, 0),
-                Narrowing::Cut(title, limit) => (title, limit),
+                Narrowing::Cut { title, limit } => (title, limit),
             };
             Some((self.columns.iter().position(|column| column.title == title)?, limit))
         };

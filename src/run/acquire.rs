@@ -17,8 +17,8 @@ use crate::store::Store;
 impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(crate) fn acquire(&mut self) -> Result<(), Stop> {
-        let slips = mem::take(&mut self.plan.slips);
-        lints::show_once(slips, &self.plan.options.request.key, &mut self.supervision.preparation(&self.store))?;
+        let lints = mem::take(&mut self.plan.lints);
+        lints::show_once(lints, &self.plan.options.request.key, &mut self.supervision.preparation(&self.store))?;
         self.join_named_lease()?;
         self.check_job_early()?;
         acquire::check_mode(&self.plan.options.request, &*self.store)?;

@@ -53,7 +53,7 @@ impl Run<'_> {
         let mut outcome = loop {
             let until = overlap.as_ref().and_then(Overlap::wake_time);
             let outcome = supervisor.run(events, until, |verdict| match verdict {
-                StopReason::Lost(_, why) if guardian.has_failed() => announce_fault(plan, why, self.report),
+                StopReason::Lost { why, .. } if guardian.has_failed() => announce_fault(plan, why, self.report),
                 _ => announce(plan, &self.leases, verdict, self.report),
             });
             if let Some(outcome) = outcome {
@@ -114,7 +114,7 @@ fn command_exit(plan: &RunOptions, outcome: &Outcome, fault: Option<Code>, stopp
 /// Returns the exit code of dlock after it stopped the command.
 fn stop_code(verdict: &StopReason) -> Code {
     match verdict {
-        StopReason::Lost(..) | StopReason::Revoked(..) => Code::Lost,
+        StopReason::Lost { .. } | StopReason::Revoked { .. } => Code::Lost,
         StopReason::MaxRun => Code::MaxRun,
     }
 }
@@ -122,20 +122,20 @@ fn stop_code(verdict: &StopReason) -> Code {
 /// Reports why the command is stopped, or that it goes on without one of its leases.
 fn announce(plan: &RunOptions, leases: &LeaseSet, verdict: &StopReason, report: &mut RunReport) {
     let lease = match verdict {
-        StopReason::Lost(lease, _) => *lease,
-        StopReason::Revoked(lease, _) => Some(*lease),
+        StopReason::Lost { lease, .. } => *lease,
+        StopReason::Revoked { lease, .. } => Some(*lease),
         StopReason::MaxRun => None,
     };
     let key = lease.and_then(|lease| leases.key_of(lease)).unwrap_or(&plan.request.key);
     let Policy { stop_when_lost, max_run, .. } = plan.policy;
     let (code, outcome, message) = match verdict {
-        StopReason::Lost(_, why) if stop_when_lost => {
+        StopReason::Lost { why, .. } if stop_when_lost => {
             (MessageCode::Lost, report::Outcome::Lost, format!("lost '{key}': {why}; stopping the command"))
         }
-        StopReason::Lost(_, why) => {
+        StopReason::Lost { why, .. } => {
             (MessageCode::Lost, report::Outcome::Lost, format!("lost '{key}': {why}; the command goes on without it"))
         }
-        StopReason::Revoked(_, by) => {
+        StopReason::Revoked { by, .. } => {
             let by = by.as_deref().unwrap_or("an unknown user");
             (
                 MessageCode::Revoked,
@@ -174,7 +174,7 @@ fn conclude(plan: &RunOptions, outcome: &Outcome, lost: Option<&Key>, report: &m
             Some(_) => log_error!(GuardianKilled, "{message}"),
         }
     }
-    let is_reported = matches!(outcome.verdict, Some(StopReason::Lost(..) | StopReason::Revoked(..)));
+    let is_reported = matches!(outcome.verdict, Some(StopReason::Lost { .. } | StopReason::Revoked { .. }));
     if let Some(key) = lost.filter(|_| !is_reported) {
         let message = format!("lost '{key}' while the command ran: the lease no longer existed when the command ended");
         fail(MessageCode::Lost, report::Outcome::Lost, message);

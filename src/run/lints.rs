@@ -1,43 +1,43 @@
-//! Reports the slips in a line: always to a user who watches, and otherwise once for a key, so that cron sends one mail.
+//! Reports the lints for a line: always to a user who watches, and otherwise once for a key, so that cron sends one mail.
 
 use std::io::{self, IsTerminal};
 
 use super::lease::prepare::Preparation;
 use super::lease::stop::Stop;
 use crate::codes::log_info;
-use crate::config::slips::Slip;
+use crate::config::lints::Lint;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::model::{JobNote, Key, MarkName};
 use crate::output::{self, Level};
 use crate::store::{Store, StoreError};
 
-/// Prints the slips, even with `-q`, if stderr is a terminal or the line `is_check`. Returns those that are not printed.
-pub(crate) fn show(slips: Vec<Slip>, is_check: bool) -> Vec<Slip> {
-    if slips.is_empty() || !is_check && !io::stderr().is_terminal() {
-        return slips;
+/// Prints the lints, even with `-q`, if stderr is a terminal or the line `is_check`. Returns those that are not printed.
+pub(crate) fn show(lints: Vec<Lint>, is_check: bool) -> Vec<Lint> {
+    if lints.is_empty() || !is_check && !io::stderr().is_terminal() {
+        return lints;
     }
-    slips.iter().for_each(print);
+    lints.iter().for_each(print);
     Vec::new()
 }
 
-/// Prints each slip that the record of `key` has no mark for.
-pub(crate) fn show_once(slips: Vec<Slip>, key: &Key, preparation: &mut Preparation) -> Result<(), Stop> {
-    if slips.is_empty() {
+/// Prints each lint that the record of `key` has no mark for.
+pub(crate) fn show_once(lints: Vec<Lint>, key: &Key, preparation: &mut Preparation) -> Result<(), Stop> {
+    if lints.is_empty() {
         return Ok(());
     }
     let key = key.clone();
     // If the time is over, the next run warns.
-    if let Some(new) = preparation.read(move |store| raise_marks(&slips, &key, store))? {
+    if let Some(new) = preparation.read(move |store| raise_marks(&lints, &key, store))? {
         new.iter().for_each(print);
     }
     Ok(())
 }
 
-/// Returns the slips whose marks this run is the first to raise. A store that takes no write does not end the run here.
-fn raise_marks(slips: &[Slip], key: &Key, store: &dyn Store) -> Result<Vec<Slip>, StoreError> {
+/// Returns the lints whose marks this run is the first to raise. A store that takes no write does not end the run here.
+fn raise_marks(lints: &[Lint], key: &Key, store: &dyn Store) -> Result<Vec<Lint>, StoreError> {
     let record = store.inspect_head(key)?;
-    let is_new = |slip: &&Slip| {
-        let mark = MarkName::Slip(crc32fast::hash(slip.subject.as_bytes())).at(1);
+    let is_new = |lint: &&Lint| {
+        let mark = MarkName::Slip(crc32fast::hash(lint.subject.as_bytes())).at(1);
         if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
             return false;
         }
@@ -47,9 +47,9 @@ fn raise_marks(slips: &[Slip], key: &Key, store: &dyn Store) -> Result<Vec<Slip>
             true
         })
     };
-    Ok(slips.iter().filter(is_new).cloned().collect())
+    Ok(lints.iter().filter(is_new).cloned().collect())
 }
 
-fn print(slip: &Slip) {
-    output::print_always(Level::Warn, slip.code, &slip.message);
+fn print(lint: &Lint) {
+    output::print_always(Level::Warn, lint.code, &lint.message);
 }

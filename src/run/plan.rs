@@ -8,8 +8,8 @@ use super::pool::KeyPool;
 use super::{RunReport, advice, emptied_file, lints};
 use crate::child::Environment;
 use crate::cli::args;
+use crate::config::lints::Lint;
 use crate::config::settings::Settings;
-use crate::config::slips::Slip;
 use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::connect::retry;
 use crate::exit::ExitError;
@@ -32,8 +32,8 @@ pub(crate) struct Plan {
     job_options: Option<JobOptions>,
     /// The keys of a run with `--or`.
     pub(super) pool: Option<KeyPool>,
-    /// The slips that are reported once for the key.
-    pub(super) slips: Vec<Slip>,
+    /// The lints that are reported once for the key.
+    pub(super) lints: Vec<Lint>,
     /// The changes to the environment of the command, before those of dlock.
     pub(super) variables: Environment,
     /// Whether a job that has succeeded runs once more, without counting for its schedule.
@@ -50,7 +50,7 @@ impl Plan {
         Self::resolve(args, Some(global), Settings::from_args(global)?, report)
     }
 
-    /// Resolves the arguments for a job of a crontab, whose slips `dlock cron` has reported.
+    /// Resolves the arguments for a job of a crontab, whose lints `dlock cron` has reported.
     ///
     /// `look` is the finding for which the loop has started the run.
     pub(crate) fn of_crontab(
@@ -77,7 +77,7 @@ impl Plan {
         self.options.request.details.is_scheduled = false;
     }
 
-    /// Resolves the arguments. Looks for slips only if it gets the `global` options.
+    /// Resolves the arguments. Looks for lints only if it gets the `global` options.
     fn resolve(
         args: args::Run,
         global: Option<&args::Global>,
@@ -106,16 +106,16 @@ impl Plan {
         }
         let replace = args.replace;
         let is_dry_run = args.dry_run;
-        let slips = global.map(|global| config::slips::of_run(&args, rule.as_ref(), global, &settings));
+        let lints = global.map(|global| config::lints::of_run(&args, rule.as_ref(), global, &settings));
         let mut options = RunOptions::from_args(args, &settings)?;
-        let slips = lints::show(slips.unwrap_or_default(), is_dry_run);
+        let lints = lints::show(lints.unwrap_or_default(), is_dry_run);
         options.request.details.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
         if replace {
             replace::demand(&mut options.request)?;
         }
         report.set_plan(&options);
         let job = rule.zip(job_options).map(|(rule, job_options)| Job::new(rule, &options, job_options));
-        Ok(Self { job, catch_up, job_options, pool, slips, may_outlive: true, ..Self::plain(options, settings)? })
+        Ok(Self { job, catch_up, job_options, pool, lints, may_outlive: true, ..Self::plain(options, settings)? })
     }
 
     /// Returns the plan of a run without a job or a pool.
@@ -129,7 +129,7 @@ impl Plan {
             catch_up: None,
             job_options: None,
             pool: None,
-            slips: Vec::new(),
+            lints: Vec::new(),
             variables: Vec::new(),
             repeats: false,
             overlap: None,

@@ -1,4 +1,4 @@
-//! The alarms and recoveries of the loop: it collects them from its polls and from its own troubles.
+//! The alarms and recoveries of the loop: it collects them from its polls and from its own errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -14,7 +14,7 @@ use super::outbox::Outbox;
 use super::probe::Report;
 use super::reload::Refusal;
 use super::reporter::Reporter;
-use super::state::States;
+use super::state::JobTable;
 use super::tell::tell;
 use crate::codes::{MessageCode, log_error};
 use crate::holder::host_time;
@@ -43,7 +43,7 @@ pub(super) struct Alarms {
     outputs: BTreeMap<Key, (Fence, String)>,
     search: Option<Search>,
     /// The delivered alarms about the store and the file that wait for their recoveries.
-    troubles: Vec<Notification>,
+    open_alarms: Vec<Notification>,
     is_file_broken: bool,
     /// Whether a process could not use the store, and no poll has succeeded since.
     has_store_failed: bool,
@@ -64,14 +64,14 @@ impl Alarms {
             outbox: Outbox::default(),
             outputs: BTreeMap::new(),
             search: None,
-            troubles: Vec::new(),
+            open_alarms: Vec::new(),
             is_file_broken: false,
             has_store_failed: false,
         }
     }
 
     /// Follows a file that was loaded again. `is_edit` tells that the user may have corrected a command.
-    pub(super) fn reload(&mut self, states: &States, is_edit: bool) {
+    pub(super) fn reload(&mut self, states: &JobTable, is_edit: bool) {
         self.outputs.retain(|key, _| states.contains_key(key));
         self.is_file_broken = false;
         if is_edit {
@@ -99,7 +99,7 @@ impl Alarms {
     }
 
     /// Takes the result of a poll. After the first sign of an alarm that jobs may share, the other jobs get a poll, too.
-    pub(super) fn learn(&mut self, key: &Key, Report { poll, text }: Report, states: &mut States) {
+    pub(super) fn learn(&mut self, key: &Key, Report { poll, text }: Report, states: &mut JobTable) {
         let Some(state) = states.get_mut(key) else { return };
         let now = host_time();
         self.has_store_failed = false;
@@ -181,12 +181,12 @@ impl Alarms {
     }
 
     /// Raises the alarm about each long outage that keeps a due job from its work.
-    pub(super) fn check_outages(&mut self, jobs: &Jobs, outages: &mut Outages, states: &States) {
+    pub(super) fn check_outages(&mut self, jobs: &Jobs, outages: &mut Outages, states: &JobTable) {
         let now = host_time();
         for (kind, outage) in outages.iter_mut().filter(|(_, outage)| now.since(outage.since) >= LONG_OUTAGE) {
             let is_kept_out = |job: &&Job| {
                 let state = &states[&job.key];
-                state.poller.is_due(now) && (kind.is_of_login() || state.trouble.as_ref() == Some(kind))
+                state.poller.is_due(now) && (kind.is_of_login() || state.fault.as_ref() == Some(kind))
             };
             for (command, due) in by_notifier(jobs.all.iter().filter(is_kept_out), false) {
                 if outage.alarmed.get(command).is_none_or(|at| now.distance(*at) >= REMINDER) {
@@ -198,15 +198,15 @@ impl Alarms {
         }
     }
 
-    /// Raises the recoveries for the troubles of this host that are over.
-    pub(super) fn check_recoveries(&mut self, jobs: &Jobs, outages: &Outages, states: &States) {
-        let has_trouble = |key: &Key| states.get(key).is_some_and(|state| state.trouble.is_some());
+    /// Raises the recoveries for the faults of this host that are over.
+    pub(super) fn check_recoveries(&mut self, jobs: &Jobs, outages: &Outages, states: &JobTable) {
+        let has_fault = |key: &Key| states.get(key).is_some_and(|state| state.fault.is_some());
         let is_over = |alarm: &mut Notification| match &alarm.subject {
             // Another error may have taken the place of the first one.
-            Subject::Store(kind) => !outages.has(kind) && !alarm.keys.iter().any(has_trouble),
+            Subject::Store(kind) => !outages.has(kind) && !alarm.keys.iter().any(has_fault),
             _ => !self.is_file_broken,
         };
-        for alarm in self.troubles.extract_if(.., is_over) {
+        for alarm in self.open_alarms.extract_if(.., is_over) {
             for keys in by_notifier(jobs.for_alarms().all.iter().filter(|job| alarm.keys.contains(&job.key)), true)
                 .into_values()
             {
@@ -236,7 +236,7 @@ impl Alarms {
     }
 
     /// Takes the results of the processes.
-    pub(super) fn listen(&mut self, jobs: &Jobs, states: &mut States, reporter: &mut Reporter) {
+    pub(super) fn listen(&mut self, jobs: &Jobs, states: &mut JobTable, reporter: &mut Reporter) {
         self.outbox.listen(|notification, receipt| {
             if receipt.has_store_failed
                 && let Some(state) = states.get_mut(&notification.keys[0])
@@ -259,9 +259,9 @@ impl Alarms {
             if !notification.is_recovery && matches!(notification.subject, Subject::Store(_) | Subject::File) {
                 // A reminder may begin with another job.
                 let command = |alarm: &Notification| alarm.receiver(jobs.for_alarms()).map(|(_, command)| command);
-                self.troubles
+                self.open_alarms
                     .retain(|old| old.reason() != notification.reason() || command(old) != command(notification));
-                self.troubles.push(notification.clone());
+                self.open_alarms.push(notification.clone());
             }
         });
     }

@@ -37,7 +37,7 @@ const COLUMNS: [Column; 7] = [
 ];
 
 const NARROWING: [Narrowing; 3] =
-    [Narrowing::Cut("SCHEDULE", 16), Narrowing::Drop("ZONE"), Narrowing::Drop("SCHEDULE")];
+    [Narrowing::Cut { title: "SCHEDULE", limit: 16 }, Narrowing::Drop("ZONE"), Narrowing::Drop("SCHEDULE")];
 
 /// Prints all errors, or else the store and the jobs. Returns the code of the first fault: in the file, the store or a command.
 pub(crate) fn dry_run(file: &CrontabFile, global: &args::Global) -> Result<ExitStatus, ExitError> {

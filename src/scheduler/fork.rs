@@ -27,12 +27,12 @@ pub(super) struct Child {
 
 /// Why a child has sent no message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum NoAnswer {
     Died,
     Stuck,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for NoAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if *self == Self::Died { "its process has died" } else { "its process was stuck" })
     }
@@ -107,16 +107,16 @@ impl Child {
     }
 
     /// Returns the only message of a child, or why there is none. Returns `None` while the child works, up to its `deadline`.
-    pub(super) fn outcome<T: DeserializeOwned>(&mut self, deadline: BootInstant) -> Option<Result<T, Failure>> {
+    pub(super) fn outcome<T: DeserializeOwned>(&mut self, deadline: BootInstant) -> Option<Result<T, NoAnswer>> {
         if let Some(message) = self.receive() {
             return Some(Ok(message));
         }
         if self.channel.is_none() {
-            return Some(Err(Failure::Died));
+            return Some(Err(NoAnswer::Died));
         }
         deadline.left().is_zero().then(|| {
             self.kill();
-            Err(Failure::Stuck)
+            Err(NoAnswer::Stuck)
         })
     }
 

@@ -18,7 +18,7 @@ use super::alarm_text;
 use super::job_arguments::MARKER;
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
-use super::outage::Trouble;
+use super::outage::Fault;
 use super::records::check_store;
 use super::tell::tell;
 use crate::cli::args;
@@ -76,7 +76,7 @@ pub(super) enum News {
         finding: Option<Finding>,
         /// This is `None` if the command has not started.
         attempt: Option<AttemptResult>,
-        trouble: Option<Trouble>,
+        fault: Option<Fault>,
     },
 }
 
@@ -136,14 +136,14 @@ pub(crate) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStat
     let key = args.key.to_string_lossy().into_owned();
     output::set_job(&key);
     let report_file = args.report.clone();
-    let mut trouble = None;
+    let mut fault = None;
     let mut failure = None;
     let mut finding = None;
     let mut has_run_on = false;
     let result = run::with_report(report_file.as_deref(), key.as_ref(), |report| {
         let result = process.perform(args, global, order, report);
         let result = report.conclude(result);
-        trouble = result.as_ref().err().map(Trouble::of);
+        fault = result.as_ref().err().map(Fault::of);
         failure = result.as_ref().ok().and_then(|status| report.failure(*status));
         has_run_on = report.has_run_on();
         let has_failed = process.started.is_some() && failure.is_some();
@@ -151,7 +151,7 @@ pub(crate) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStat
         result
     });
     // The loop reports an error of the store once for all jobs.
-    if let (Err(error), None) = (&result, &trouble) {
+    if let (Err(error), None) = (&result, &fault) {
         log::error!(code = MessageCode::from(error.code); "'{key}' has not started: {:#}", error.error);
     }
     let attempt = process.started.map(|(started, fence)| {
@@ -168,7 +168,7 @@ pub(crate) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStat
         let output = process.output.as_ref().map_or_default(|output| alarm_text::of_output(&output.tail()));
         AttemptResult::Failed { fence, output }
     });
-    process.end(finding, attempt, trouble);
+    process.end(finding, attempt, fault);
     Ok(ExitStatus::OK)
 }
 
@@ -254,9 +254,9 @@ impl JobProcess {
     }
 
     /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
-    fn end(self, finding: Option<Finding>, attempt: Option<AttemptResult>, trouble: Option<Trouble>) {
-        if self.send(&News::Ended { finding, attempt, trouble: trouble.clone() }).is_err() {
-            trouble.inspect(|trouble| trouble.report(""));
+    fn end(self, finding: Option<Finding>, attempt: Option<AttemptResult>, fault: Option<Fault>) {
+        if self.send(&News::Ended { finding, attempt, fault: fault.clone() }).is_err() {
+            fault.inspect(|fault| fault.report(""));
         }
         drop(self.channel);
         if let Some(output) = self.output {

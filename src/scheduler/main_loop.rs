@@ -17,7 +17,7 @@ use super::fork::SIGNALS;
 use super::job_process::{AttemptResult, News};
 use super::jobs::{Job, Jobs};
 use super::login::Login;
-use super::outage::{Outages, Trouble};
+use super::outage::{Fault, Outages};
 use super::pace::{Admitted, Pace};
 use super::probe::{Found, Health};
 use super::probes::{Outcome, Probes};
@@ -25,7 +25,7 @@ use super::reader;
 use super::reload::{Reloaded, Watch};
 use super::reporter::{Condition, Reporter};
 use super::runs::{Runs, Stage};
-use super::state::{self, Awaited, State, States};
+use super::state::{self, Awaited, JobProgress, JobTable};
 use super::tell::tell;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
@@ -57,7 +57,7 @@ struct Scheduler<'a> {
     file: CrontabFile,
     watch: Watch,
     jobs: Jobs,
-    states: States,
+    states: JobTable,
     probes: Probes,
     /// Whether the store has answered any probe, and whether it has answered the last one.
     was_connected: bool,
@@ -91,7 +91,8 @@ pub(crate) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
         Ok(loaded) => loaded,
         Err(status) => return Ok(status),
     };
-    let state = |(index, job): (usize, &Job)| (job.key.clone(), State::new(index, job, Agenda::new(began), began));
+    let state =
+        |(index, job): (usize, &Job)| (job.key.clone(), JobProgress::new(index, job, Agenda::new(began), began));
     let mut scheduler = Scheduler {
         options,
         global,
@@ -191,7 +192,7 @@ impl Scheduler<'_> {
             self.is_connected = false;
             if let Err(error) = self.probes.start(&self.jobs, &questions, health) {
                 let keys: Vec<Key> = questions.iter().map(|question| question.job.key.clone()).collect();
-                self.fail_probe(&keys, &Trouble::of(&ExitError::os("cannot start a process", &error)));
+                self.fail_probe(&keys, &Fault::of(&ExitError::os("cannot start a process", &error)));
             }
         }
         Some(BootInstant::now().after(sleep))
@@ -230,7 +231,7 @@ impl Scheduler<'_> {
         state.asks = false;
         let job = &self.jobs.all[state.index];
         if let Err(error) = self.runs.start(&self.jobs, job, state.look, self.options.has_prefix, self.global) {
-            self.fail(key, &Trouble::of(&ExitError::os(&format!("cannot start a process for '{key}'"), &error)));
+            self.fail(key, &Fault::of(&ExitError::os(&format!("cannot start a process for '{key}'"), &error)));
         }
     }
 
@@ -244,10 +245,10 @@ impl Scheduler<'_> {
         for (key, news) in self.runs.news() {
             match news {
                 News::Found(finding) => self.learn(&key, finding),
-                News::Ended { finding, attempt, trouble } => {
+                News::Ended { finding, attempt, fault } => {
                     self.pace.leave(&key);
                     finding.inspect(|finding| self.learn(&key, *finding));
-                    trouble.inspect(|trouble| self.fail(&key, trouble));
+                    fault.inspect(|fault| self.fail(&key, fault));
                     if let Some(attempt) = attempt {
                         self.end_attempt(&key, attempt);
                     }
@@ -265,15 +266,15 @@ impl Scheduler<'_> {
                     (self.was_connected, self.is_connected) = (true, true);
                     self.login = Login::default();
                 }
-                Outcome::Found(found, began) => self.take(*found, began),
+                Outcome::Found { found, began } => self.take(*found, began),
                 Outcome::StillDue { key, .. } if !self.pace.has_place(&key) => {}
                 Outcome::StillDue { key, asks: true } => self.start_run(&key),
                 Outcome::StillDue { key, asks: false } => {
                     self.pace.leave(&key);
-                    self.states.entry(key).and_modify(State::look_again);
+                    self.states.entry(key).and_modify(JobProgress::look_again);
                 }
-                Outcome::Failed(key, trouble) => self.fail_look(&key, &trouble),
-                Outcome::Aborted(keys, trouble) => self.fail_probe(&keys, &trouble),
+                Outcome::Failed { key, fault } => self.fail_look(&key, &fault),
+                Outcome::Aborted { keys, fault } => self.fail_probe(&keys, &fault),
             }
         }
     }
@@ -283,7 +284,7 @@ impl Scheduler<'_> {
         // A reload may have changed the job.
         let Some(state) = self.states.get_mut(&key).filter(|state| state.awaited.is_some()) else { return };
         state.awaited = None;
-        state.trouble = None;
+        state.fault = None;
         state.asks = ask_by.is_some();
         state.worked_at = if state.asks { state.worked_at } else { Some(BootInstant::now()) };
         state.look = finding;
@@ -300,7 +301,7 @@ impl Scheduler<'_> {
         }
     }
 
-    /// Collects the notifications about the loop's own troubles, and sends all that are due.
+    /// Collects the notifications about the loop's own errors, and sends all that are due.
     fn raise_alarms(&mut self) {
         self.alarms.check_outages(&self.jobs, &mut self.outages, &self.states);
         self.alarms.check_recoveries(&self.jobs, &self.outages, &self.states);
@@ -327,13 +328,13 @@ impl Scheduler<'_> {
     }
 
     /// Notes that a look or a run of a job has failed, and plans the next look.
-    fn fail(&mut self, key: &Key, trouble: &Trouble) {
+    fn fail(&mut self, key: &Key, fault: &Fault) {
         let now = host_time();
-        self.outages.note(trouble, self.states.get(key).and_then(|state| state.worked_at), now);
+        self.outages.note(fault, self.states.get(key).and_then(|state| state.worked_at), now);
         if let Some(state) = self.states.get_mut(key) {
             state.awaited = None;
-            state.trouble = Some(trouble.kind.clone());
-            if trouble.kind.is(Code::Unreachable) || trouble.kind.is(Code::Os) {
+            state.fault = Some(fault.kind.clone());
+            if fault.kind.is(Code::Unreachable) || fault.kind.is(Code::Os) {
                 state.agenda.retry(now);
             } else {
                 state.agenda.postpone(now);
@@ -342,22 +343,22 @@ impl Scheduler<'_> {
     }
 
     /// Notes that a look has failed. An idle poll begins no outage, because the store may be back before the job needs it.
-    fn fail_look(&mut self, key: &Key, trouble: &Trouble) {
+    fn fail_look(&mut self, key: &Key, fault: &Fault) {
         match self.states.get_mut(key).filter(|state| state.awaited == Some(Awaited::IdlePoll)) {
             Some(state) => state.awaited = None,
-            None => self.fail(key, trouble),
+            None => self.fail(key, fault),
         }
     }
 
     /// Notes that a probe has failed for these jobs. A reload may have changed some of them.
-    fn fail_probe(&mut self, keys: &[Key], trouble: &Trouble) {
+    fn fail_probe(&mut self, keys: &[Key], fault: &Fault) {
         let awaited = |key: &Key| self.states.get(key)?.awaited;
-        if trouble.kind.is(Code::Refused) {
+        if fault.kind.is(Code::Refused) {
             let is_idle = keys.iter().all(|key| awaited(key) != Some(Awaited::Look));
             self.login.refuse(is_idle, &self.jobs, host_time());
         }
         for key in keys.iter().filter(|key| awaited(key).is_some()).collect::<Vec<_>>() {
-            self.fail_look(key, trouble);
+            self.fail_look(key, fault);
         }
     }
 
@@ -368,7 +369,7 @@ impl Scheduler<'_> {
             || self.states.values().any(|state| state.asks);
         if self.is_connected && !is_trying {
             self.outages
-                .end_unless(|kind| self.states.values().any(|state| state.trouble.as_ref() == Some(kind)), host_time());
+                .end_unless(|kind| self.states.values().any(|state| state.fault.as_ref() == Some(kind)), host_time());
         }
     }
 
@@ -384,7 +385,7 @@ impl Scheduler<'_> {
             let unanswered = self.probes.remove(pid);
             self.fail_probe(
                 &unanswered,
-                &Trouble::new(Code::Unreachable, format!("the look at the store has ended with {how}")),
+                &Fault::new(Code::Unreachable, format!("the look at the store has ended with {how}")),
             );
             let Some((key, stage)) = self.runs.remove(pid) else { continue };
             if stage != Stage::Asking || self.ending.is_none() {
@@ -421,7 +422,7 @@ impl Scheduler<'_> {
     /// Ends the delays after errors, because the user may have corrected the login.
     fn try_login_again(&mut self) {
         self.login = Login::default();
-        for state in self.states.values_mut().filter(|state| state.trouble.is_some()) {
+        for state in self.states.values_mut().filter(|state| state.fault.is_some()) {
             state.is_hurried = true;
         }
     }

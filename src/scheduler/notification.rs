@@ -5,7 +5,7 @@ use std::mem::discriminant;
 
 use super::alarm_text::Text;
 use super::jobs::{Job, Jobs};
-use super::outage::Kind;
+use super::outage::FaultKind;
 use crate::job::{HostsMessage, Message, Sequel};
 use crate::model::Key;
 
@@ -26,7 +26,7 @@ pub(super) enum Subject {
     /// Many jobs that no host has started. Each key has its message.
     Group(Vec<Message>),
     Hosts(HostsNotice),
-    Store(Kind),
+    Store(FaultKind),
     Loss,
     File,
     Test,
@@ -99,7 +99,7 @@ impl Notification {
         with_command.find(|(job, _)| self.keys.contains(&job.key))
     }
 
-    /// Returns whether both are about the same job, or the same kind of trouble of the same first job.
+    /// Returns whether both are about the same job, or the same kind of fault of the same first job.
     pub(super) fn has_subject_of(&self, other: &Self) -> bool {
         discriminant(&self.subject) == discriminant(&other.subject) && self.keys[0] == other.keys[0]
     }

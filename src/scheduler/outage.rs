@@ -16,14 +16,14 @@ use crate::view::messages;
 
 /// An error that has kept a child of the loop from its work.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Trouble {
-    pub(super) kind: Kind,
+pub(super) struct Fault {
+    pub(super) kind: FaultKind,
     pub(super) message: String,
 }
 
-/// What the troubles of one outage have in common.
+/// What the faults of one outage have in common.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Kind {
+pub(super) struct FaultKind {
     /// The exit code that a run would have.
     code: u8,
     scope: Scope,
@@ -41,7 +41,7 @@ enum Scope {
 
 /// The outages that go on.
 #[derive(Default)]
-pub(super) struct Outages(BTreeMap<Kind, Outage>);
+pub(super) struct Outages(BTreeMap<FaultKind, Outage>);
 
 pub(super) struct Outage {
     began: HostTime,
@@ -57,7 +57,7 @@ pub(super) struct Outage {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Backoff(Option<(HostTime, Duration)>);
 
-impl Kind {
+impl FaultKind {
     pub(super) fn is(&self, code: Code) -> bool {
         self.code == code.number()
     }
@@ -80,9 +80,9 @@ pub(super) fn about_record(key: &Key, mut error: StoreError) -> ExitError {
     error.into()
 }
 
-impl Trouble {
+impl Fault {
     pub(super) const fn new(code: Code, message: String) -> Self {
-        Self { kind: Kind { code: code.number(), scope: Scope::Jobs }, message }
+        Self { kind: FaultKind { code: code.number(), scope: Scope::Jobs }, message }
     }
 
     pub(super) fn of(error: &ExitError) -> Self {
@@ -90,14 +90,14 @@ impl Trouble {
         Self::new(error.code, output::redact(&format!("{:#}", error.error)))
     }
 
-    /// Returns the trouble of a read of one record.
+    /// Returns the fault of a read of one record.
     pub(super) fn of_record(key: &Key, error: StoreError) -> Self {
         let is_damaged = !error.is_temporary() && matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted);
-        let mut trouble = Self::of(&about_record(key, error));
+        let mut fault = Self::of(&about_record(key, error));
         if is_damaged {
-            trouble.kind.scope = Scope::Record(key.clone());
+            fault.kind.scope = Scope::Record(key.clone());
         }
-        trouble
+        fault
     }
 
     /// Marks a refusal as that of a whole probe. It is another outage than that of a key which is always refused.
@@ -118,38 +118,38 @@ impl Trouble {
 impl Outages {
     /// Returns whether the store itself is known to fail.
     pub(super) fn has_any(&self) -> bool {
-        self.0.keys().any(Kind::is_of_store)
+        self.0.keys().any(FaultKind::is_of_store)
     }
 
-    pub(super) fn has(&self, kind: &Kind) -> bool {
+    pub(super) fn has(&self, kind: &FaultKind) -> bool {
         self.0.contains_key(kind)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Kind, &mut Outage)> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&FaultKind, &mut Outage)> {
         self.0.iter_mut()
     }
 
-    /// Logs the trouble of a job, unless its outage is known.
+    /// Logs the fault of a job, unless its outage is known.
     ///
     /// If the job has worked since that outage was logged, its error has another cause, and is logged too. That does not hold for
     /// an unreachable store, which may answer now and then during one outage.
-    pub(super) fn note(&mut self, trouble: &Trouble, worked_at: Option<BootInstant>, now: HostTime) {
-        let known = self.0.get(&trouble.kind);
-        if known.is_none_or(|known| !trouble.kind.is(Code::Unreachable) && worked_at > Some(known.logged_at)) {
-            trouble.report("; dlock keeps trying");
+    pub(super) fn note(&mut self, fault: &Fault, worked_at: Option<BootInstant>, now: HostTime) {
+        let known = self.0.get(&fault.kind);
+        if known.is_none_or(|known| !fault.kind.is(Code::Unreachable) && worked_at > Some(known.logged_at)) {
+            fault.report("; dlock keeps trying");
             let outage = Outage {
                 began: known.map_or(now, |known| known.began),
                 logged_at: BootInstant::now(),
-                message: trouble.message.clone(),
+                message: fault.message.clone(),
                 since: now,
                 alarmed: BTreeMap::new(),
             };
-            self.0.insert(trouble.kind.clone(), outage);
+            self.0.insert(fault.kind.clone(), outage);
         }
     }
 
     /// Forgets the outages that no job `has` any more, and logs their end. The store must have answered.
-    pub(super) fn end_unless(&mut self, has: impl Fn(&Kind) -> bool, now: HostTime) {
+    pub(super) fn end_unless(&mut self, has: impl Fn(&FaultKind) -> bool, now: HostTime) {
         let beginnings = |is_over: bool| {
             let of_store = self.0.iter().filter(|(kind, _)| kind.is_of_store() && has(kind) != is_over);
             of_store.map(|(_, outage)| outage.began).collect::<BTreeSet<_>>()

@@ -41,7 +41,7 @@ impl Pending {
         let (process, deadline) = self.process.as_mut()?;
         Some(process.outcome(*deadline)?.unwrap_or_else(|failure| Receipt {
             delivery: Delivery::Failed(failure.to_string()),
-            has_store_failed: failure == fork::Failure::Stuck,
+            has_store_failed: failure == fork::NoAnswer::Stuck,
         }))
     }
 
@@ -61,7 +61,7 @@ impl Outbox {
     pub(super) fn post(&mut self, notification: Notification) {
         let is_related = |old: &Pending| old.notification.has_subject_of(&notification);
         if !notification.is_recovery {
-            // The trouble is back, so an unsent recovery would be untrue.
+            // The fault is back, so an unsent recovery would be untrue.
             self.0.retain(|old| !is_related(old) || !old.notification.is_recovery || old.process.is_some());
         }
         match self.0.iter_mut().find(|old| is_related(old) && old.notification.is_recovery == notification.is_recovery)

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::alarm_text::{self, Text};
 use super::fork::{self, Parent};
 use super::jobs::{Job, Jobs};
-use super::outage::{Trouble, about_record};
+use super::outage::{Fault, about_record};
 use super::records::{KEYS_AT_ONCE, read, with_store};
 use super::{competitors, look_log};
 use crate::connect::retry;
@@ -29,7 +29,7 @@ pub(super) struct Question<'a> {
     pub(super) agenda: Option<Agenda>,
     pub(super) poller: Poller,
     /// Whether the last look or run had an error. The probe then tries a write, too, so that not each run fails at that.
-    pub(super) had_trouble: bool,
+    pub(super) had_fault: bool,
 }
 
 /// How the loop has been doing.
@@ -79,19 +79,22 @@ pub(super) enum Answer {
     Connected,
     Found(Box<Found>),
     /// The record of this job cannot be read or written.
-    Failed(Key, Trouble),
-    /// Whether the job would still get a run. This follows [`Request::ReadAgain`].
+    Failed {
+        key: Key,
+        fault: Fault,
+    },
+    /// Whether the job would still get a run. This follows [`ProbeRequest::ReadAgain`].
     StillDue {
         key: Key,
         asks: bool,
     },
-    /// The probe has read all records once, or has given up. A trouble holds for all jobs that have had no message.
-    Finished(Option<Trouble>),
+    /// The probe has read all records once, or has given up. A fault holds for all jobs that have had no message.
+    Finished(Option<Fault>),
 }
 
 /// A message of the loop.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum ProbeRequest {
     ReadAgain(Vec<Key>),
     End,
 }
@@ -109,7 +112,7 @@ pub(super) fn start(jobs: &Jobs, questions: &[Question], health: Health) -> io::
     fork::start(c"lock-probe", |parent| {
         Parent::share_fate();
         let finish = |result: Result<(), ExitError>| {
-            parent.send(&Answer::Finished(result.err().map(|error| Trouble::of(&error).of_probe())));
+            parent.send(&Answer::Finished(result.err().map(|error| Fault::of(&error).of_probe())));
         };
         let level = log::max_level();
         if !health.is_first {
@@ -154,7 +157,9 @@ impl<'a> Reading<'a> {
                 match record.map(|record| Inspection::of(question, record, clocks, &paused, store, jobs)) {
                     Ok(inspection) if inspection.is_urgent() => parent.send(&inspection.conclude()),
                     Ok(inspection) => postponed.push(inspection),
-                    Err(error) => parent.send(&Answer::Failed(key.clone(), Trouble::of_record(key, error))),
+                    Err(error) => {
+                        parent.send(&Answer::Failed { key: key.clone(), fault: Fault::of_record(key, error) })
+                    }
                 }
             }
         }
@@ -166,7 +171,7 @@ impl<'a> Reading<'a> {
     ///
     /// This only saves runs. So a record that cannot be read gets its run, which reports the error.
     fn read_again(self, questions: &[Question]) {
-        while let Some(Request::ReadAgain(keys)) = self.parent.receive() {
+        while let Some(ProbeRequest::ReadAgain(keys)) = self.parent.receive() {
             let found = read(self.store, &keys).ok();
             for (index, key) in keys.into_iter().enumerate() {
                 let look = found.as_ref().and_then(|(records, clocks)| {
@@ -196,7 +201,7 @@ impl<'a> Reading<'a> {
                     if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
                         failures.insert(server, error.clone());
                     }
-                    parent.send(&Answer::Failed(key.clone(), Trouble::of(&about_record(key, error))));
+                    parent.send(&Answer::Failed { key: key.clone(), fault: Fault::of(&about_record(key, error)) });
                 }
             }
         }
@@ -264,8 +269,7 @@ impl<'a> Inspection<'a> {
 
     /// Returns whether the answer needs no write, and is that of a poll or starts a run.
     fn is_urgent(&self) -> bool {
-        let has_write =
-            self.repairs.schedule.is_some() || self.repairs.dismissal.is_some() || self.question.had_trouble;
+        let has_write = self.repairs.schedule.is_some() || self.repairs.dismissal.is_some() || self.question.had_fault;
         !has_write && self.look.as_ref().is_none_or(|look| look.asks)
     }
 
@@ -277,7 +281,7 @@ impl<'a> Inspection<'a> {
         if let Some(dismissal) = &self.repairs.dismissal {
             store.note_job(key, dismissal, REQUEST_TIMEOUT)?;
         }
-        let needs_trial = self.question.had_trouble && self.repairs.schedule.is_none();
+        let needs_trial = self.question.had_fault && self.repairs.schedule.is_none();
         let trial = needs_trial.then(|| MarkName::WriteTest.at(store.now().micros()));
         if let Some(mark) = self.look.as_ref().and_then(|look| look.mark.clone()).or(trial) {
             store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;

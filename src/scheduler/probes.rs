@@ -11,8 +11,8 @@ use nix::unistd::Pid;
 
 use super::fork;
 use super::jobs::Jobs;
-use super::outage::Trouble;
-use super::probe::{self, Answer, Found, Health, Question, Request};
+use super::outage::Fault;
+use super::probe::{self, Answer, Found, Health, ProbeRequest, Question};
 use crate::config::settings::Settings;
 use crate::exit::Code;
 use crate::model::Key;
@@ -47,14 +47,23 @@ struct Probe {
 pub(super) enum Outcome {
     Connected,
     /// The answer for a job, and the start of its probe.
-    Found(Box<Found>, BootInstant),
+    Found {
+        found: Box<Found>,
+        began: BootInstant,
+    },
     StillDue {
         key: Key,
         asks: bool,
     },
-    Failed(Key, Trouble),
+    Failed {
+        key: Key,
+        fault: Fault,
+    },
     /// These jobs get no answer.
-    Aborted(Vec<Key>, Trouble),
+    Aborted {
+        keys: Vec<Key>,
+        fault: Fault,
+    },
 }
 
 impl Probes {
@@ -95,7 +104,7 @@ impl Probes {
     pub(super) fn read_again(&self, mut keys: Vec<Key>) -> Vec<Key> {
         for probe in self.0.iter().rev().filter(|probe| !probe.is_slow) {
             let own: Vec<Key> = keys.extract_if(.., |key| probe.due.contains(key)).collect();
-            own.chunks(KEYS_IN_REQUEST).for_each(|part| probe.child.send(&Request::ReadAgain(part.into())));
+            own.chunks(KEYS_IN_REQUEST).for_each(|part| probe.child.send(&ProbeRequest::ReadAgain(part.into())));
         }
         keys
     }
@@ -136,7 +145,7 @@ impl Probe {
     fn end(&mut self) {
         self.last_news = BootInstant::now();
         self.taken.clear();
-        self.child.send(&Request::End);
+        self.child.send(&ProbeRequest::End);
     }
 
     fn next_outcome(&mut self, settings: &Settings) -> Option<Outcome> {
@@ -152,7 +161,7 @@ impl Probe {
             return None;
         }
         self.child.kill();
-        Some(self.abort(Trouble::new(Code::Unreachable, format!("{} does not answer", settings.store.value))))
+        Some(self.abort(Fault::new(Code::Unreachable, format!("{} does not answer", settings.store.value))))
     }
 
     /// Returns what an `answer` means for the loop, if anything.
@@ -164,7 +173,7 @@ impl Probe {
                 if found.ask_by.is_some() {
                     self.due.insert(found.key.clone());
                 }
-                Some(Outcome::Found(found, self.began))
+                Some(Outcome::Found { found, began: self.began })
             }
             Answer::StillDue { key, asks } => {
                 if !asks {
@@ -172,21 +181,21 @@ impl Probe {
                 }
                 Some(Outcome::StillDue { key, asks })
             }
-            Answer::Failed(key, trouble) => {
+            Answer::Failed { key, fault } => {
                 self.unanswered.remove(&key);
-                Some(Outcome::Failed(key, trouble))
+                Some(Outcome::Failed { key, fault })
             }
-            Answer::Finished(trouble) => {
+            Answer::Finished(fault) => {
                 self.has_finished = true;
                 if self.due.is_empty() {
                     self.end();
                 }
-                trouble.map(|trouble| self.abort(trouble))
+                fault.map(|fault| self.abort(fault))
             }
         }
     }
 
-    fn abort(&mut self, trouble: Trouble) -> Outcome {
-        Outcome::Aborted(mem::take(&mut self.unanswered).into_iter().collect(), trouble)
+    fn abort(&mut self, fault: Fault) -> Outcome {
+        Outcome::Aborted { keys: mem::take(&mut self.unanswered).into_iter().collect(), fault }
     }
 }

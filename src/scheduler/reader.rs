@@ -8,7 +8,7 @@ use super::file::CrontabFile;
 use super::hosts_line::HostsLine;
 use super::job_options::{JobOptions, Purpose};
 use super::jobs::{Job, JobAlarm, Jobs};
-use super::slips::Slips;
+use super::lints::Lints;
 use super::user_column;
 use super::variables::{ALARM, OPTIONS, RECOVERY};
 use crate::cli::args;
@@ -52,7 +52,7 @@ struct Reader<'a> {
     defaults: Vec<String>,
     /// The line of each name.
     names: BTreeMap<Key, usize>,
-    slips: Slips,
+    lints: Lints,
 }
 
 /// Returns the jobs in the `text` of a file, and its warnings, which are printed. If it has errors, prints those and returns the exit status.
@@ -155,7 +155,7 @@ impl<'a> Reader<'a> {
             size_of_variables: 0,
             defaults: Vec::new(),
             names: BTreeMap::new(),
-            slips: Slips::default(),
+            lints: Lints::default(),
         }
     }
 
@@ -183,7 +183,7 @@ impl<'a> Reader<'a> {
             }
         }
         errors.extend(unread.filter_map(|variable| self.set(variable).err()));
-        warnings.extend(self.slips.finish(variables, entries.last().map_or(usize::MAX, |entry| entry.line)));
+        warnings.extend(self.lints.finish(variables, entries.last().map_or(usize::MAX, |entry| entry.line)));
         let hosts = HostsLine::read(entries, variables, &mut warnings);
         errors.sort();
         errors.dedup();
@@ -257,10 +257,10 @@ impl<'a> Reader<'a> {
         let named_zone = self.variables.get(CRON_TZ).and_then(|zone| config::zone_of_crontab(&zone.to_string_lossy()));
         settings.time_zone = named_zone.or(settings.time_zone);
         let rule = config::job_rule(&run, &settings).map_err(words)?.expect("the line has a schedule");
-        self.slips.check_job(entry, &run, config::slips::of_run(&run, Some(&rule), self.global, &settings));
+        self.lints.check_job(entry, &run, config::lints::of_run(&run, Some(&rule), self.global, &settings));
         let retry_after = config::retry_after(&run).map_err(words)?;
         let report = run.report.clone();
-        self.slips.check_retries(entry, &rule, retry_after);
+        self.lints.check_retries(entry, &rule, retry_after);
         let mut resolved = RunOptions::from_args(run, &settings).map_err(words)?;
         resolved.request.details.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
         let line = Line {
@@ -305,7 +305,7 @@ impl<'a> Reader<'a> {
                     ("'--alarm-after'", options.alarm_after.is_some()),
                     (RECOVERY, recovery.is_some()),
                 ];
-                given.iter().filter(|(_, is_given)| *is_given).for_each(|(name, _)| self.slips.note_idle(entry, name));
+                given.iter().filter(|(_, is_given)| *is_given).for_each(|(name, _)| self.lints.note_idle(entry, name));
             }
             return Ok(None);
         };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fork::{self, Parent};
 use super::jobs::{Jobs, by_notifier};
-use super::outage::Trouble;
+use super::outage::Fault;
 use super::records;
 use crate::connect::retry;
 use crate::exit::{Code, ExitError};
@@ -46,7 +46,7 @@ pub(super) struct Census {
 }
 
 /// The only message of the process.
-pub(super) type Answer = Result<Option<Census>, Trouble>;
+pub(super) type Answer = Result<Option<Census>, Fault>;
 
 struct Reporting<'a> {
     task: Task<'a>,
@@ -61,7 +61,7 @@ pub(super) fn start(task: Task) -> io::Result<fork::Child> {
         Parent::share_fate();
         log::set_max_level(log::LevelFilter::Error);
         let answer = records::with_store(&task.jobs.settings, |store| Reporting { task, store, pid }.perform());
-        let answer: Answer = answer.map_err(|error| Trouble::of(&error));
+        let answer: Answer = answer.map_err(|error| Fault::of(&error));
         parent.send(&answer);
     })
 }

@@ -9,7 +9,7 @@ use super::alarm_text::Text;
 use super::fork;
 use super::jobs::Jobs;
 use super::notification::{HostsNotice, Notification, Subject};
-use super::outage::Trouble;
+use super::outage::Fault;
 use super::report_process::{self, Answer, Census, Task};
 use crate::codes::{MessageCode, log_warn};
 use crate::exit::{Code, ExitError};
@@ -133,7 +133,7 @@ impl Reporter {
                 let life = jobs.settings.store_timeout.value.saturating_add(MAX_LIFE);
                 self.process = Some((process, BootInstant::now().after(life)));
             }
-            Err(error) => self.fail(&Trouble::of(&ExitError::os("cannot start a process", &error))),
+            Err(error) => self.fail(&Fault::of(&ExitError::os("cannot start a process", &error))),
         }
     }
 
@@ -146,7 +146,7 @@ impl Reporter {
                 self.joined.retain(|group| self.report.as_ref().is_some_and(|report| report.group == *group));
                 return census.map_or_default(|census| self.learn(jobs, &census));
             }
-            Some(Err(trouble)) => self.fail(&trouble),
+            Some(Err(fault)) => self.fail(&fault),
             None => {}
         }
         Vec::new()
@@ -156,7 +156,7 @@ impl Reporter {
         let (process, deadline) = self.process.as_mut()?;
         let answer = process.outcome(*deadline)?;
         self.process = None;
-        Some(answer.unwrap_or_else(|failure| Err(Trouble::new(Code::Unreachable, failure.to_string()))))
+        Some(answer.unwrap_or_else(|why| Err(Fault::new(Code::Unreachable, why.to_string()))))
     }
 
     fn learn(&mut self, jobs: &Jobs, Census { count, now, sent }: &Census) -> Vec<Notification> {
@@ -184,10 +184,10 @@ impl Reporter {
     }
 
     /// Logs the first refusal. An outage is logged only once it has cost the entry, because the probes tell of it.
-    fn fail(&mut self, trouble: &Trouble) {
+    fn fail(&mut self, fault: &Fault) {
         let now = host_time();
         self.shortage.interrupt();
-        let is_passing = trouble.kind.is(Code::Unreachable) || trouble.kind.is(Code::Os);
+        let is_passing = fault.kind.is(Code::Unreachable) || fault.kind.is(Code::Os);
         if is_passing {
             self.next = self.next.min(now.after(RETRY));
         }
@@ -196,7 +196,7 @@ impl Reporter {
         if matters && self.leave_by.is_none() && !mem::replace(&mut self.has_logged, true) {
             let message = format!(
                 "cannot report this host for DLOCK_HOSTS: {}; the jobs do not depend on that report, and dlock keeps trying",
-                trouble.message
+                fault.message
             );
             output::print_always(Level::Warn, MessageCode::NotReported, &message);
         }
@@ -205,7 +205,7 @@ impl Reporter {
     /// Notes that the loop does not report, because the store has refused its last login.
     pub(super) fn note_refused_login(&mut self, jobs: &Jobs) {
         if jobs.hosts.is_some() {
-            self.fail(&Trouble::new(Code::Refused, "the store has refused the login".into()));
+            self.fail(&Fault::new(Code::Refused, "the store has refused the login".into()));
         }
     }
 

@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use super::jobs::{Job, Jobs};
-use super::outage::Kind;
+use super::outage::FaultKind;
 use super::probe::Question;
 use crate::codes::log_warn;
 use crate::job::{Agenda, Finding, Poller, Timetable};
 use crate::model::{HostTime, Key};
 use crate::os::clock::BootInstant;
 
-pub(super) type States = BTreeMap<Key, State>;
+pub(super) type JobTable = BTreeMap<Key, JobProgress>;
 
 /// What the loop knows about a job.
-pub(super) struct State {
+pub(super) struct JobProgress {
     /// Its place among the jobs.
     pub(super) index: usize,
     pub(super) agenda: Agenda,
@@ -30,7 +30,7 @@ pub(super) struct State {
     /// What its last look has found.
     pub(super) look: Option<Finding>,
     /// The kind of error of its last look or run.
-    pub(super) trouble: Option<Kind>,
+    pub(super) fault: Option<FaultKind>,
     /// When the store has last done all that the job needed.
     pub(super) worked_at: Option<BootInstant>,
 }
@@ -43,7 +43,7 @@ pub(super) enum Awaited {
     IdlePoll,
 }
 
-impl State {
+impl JobProgress {
     pub(super) fn new(index: usize, job: &Job, agenda: Agenda, now: HostTime) -> Self {
         Self {
             index,
@@ -54,7 +54,7 @@ impl State {
             has_just_ended: false,
             asks: false,
             look: None,
-            trouble: None,
+            fault: None,
             worked_at: None,
         }
     }
@@ -84,14 +84,14 @@ impl State {
         may_poll_idly: bool,
         now: HostTime,
     ) -> Result<Question<'a>, Option<HostTime>> {
-        let had_trouble = self.trouble.is_some();
-        if had_trouble {
+        let had_fault = self.fault.is_some();
+        if had_fault {
             self.agenda.keep_looking(now);
         }
         let is_urgent = job.alarm.is_some() && self.poller.awaits_result(now);
         let look = self.agenda.next_look(&job.timetable().calendar, now);
         // After an error, only a whole look shows that the store works. The agenda plans it.
-        let poll = (!had_trouble && (is_urgent || may_poll_idly)).then(|| self.poller.next_poll(now));
+        let poll = (!had_fault && (is_urgent || may_poll_idly)).then(|| self.poller.next_poll(now));
         let next = look.into_iter().chain(poll).min();
         if next.is_none_or(|next| next > now) {
             return Err(next);
@@ -102,7 +102,7 @@ impl State {
             self.agenda
         });
         self.awaited = Some(if is_urgent || agenda.is_some() { Awaited::Look } else { Awaited::IdlePoll });
-        Ok(Question { job, agenda, poller: self.poller.begin(job.alarm.is_some(), now), had_trouble })
+        Ok(Question { job, agenda, poller: self.poller.begin(job.alarm.is_some(), now), had_fault })
     }
 
     /// Drops the run that the last look has asked for. A further look leaves the marks of a host that has come too late.
@@ -121,12 +121,12 @@ impl State {
 }
 
 /// Returns the states of the `new` jobs. A job keeps its state if its schedule is the same as among the `old` ones.
-pub(super) fn carry_over(mut states: States, old: &Jobs, new: &Jobs, now: HostTime) -> States {
+pub(super) fn carry_over(mut states: JobTable, old: &Jobs, new: &Jobs, now: HostTime) -> JobTable {
     let mut kept = BTreeMap::new();
     for (index, job) in new.all.iter().enumerate() {
         let state = match states.remove(&job.key) {
-            Some(known) => State { index, ..known }.reloaded(&old.all[known.index], job, now),
-            None => State::new(index, job, Agenda::of_added_line(now), now),
+            Some(known) => JobProgress { index, ..known }.reloaded(&old.all[known.index], job, now),
+            None => JobProgress::new(index, job, Agenda::of_added_line(now), now),
         };
         kept.insert(job.key.clone(), state);
     }
@@ -142,8 +142,8 @@ pub(super) fn carry_over(mut states: States, old: &Jobs, new: &Jobs, now: HostTi
 /// Plans a look for the jobs that are hurried, and for those whose attempts have ended. No probe must be reading.
 ///
 /// `asking` has the due jobs that have not started their commands yet. Such a run may still have found the old obstacle.
-pub(super) fn plan_early_looks(states: &mut States, jobs: &Jobs, asking: &BTreeSet<&Key>, now: HostTime) {
-    let has_run = |key: &Key, state: &State| state.asks || asking.contains(key);
+pub(super) fn plan_early_looks(states: &mut JobTable, jobs: &Jobs, asking: &BTreeSet<&Key>, now: HostTime) {
+    let has_run = |key: &Key, state: &JobProgress| state.asks || asking.contains(key);
     let mut on_their_way = Vec::new();
     for (key, state) in states.iter_mut() {
         if !has_run(key, state) && mem::take(&mut state.is_hurried) {

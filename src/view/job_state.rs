@@ -21,8 +21,8 @@ const COLUMNS: [Column; 5] = [
 
 /// The steps that fit that table to a narrow terminal.
 const NARROWING: [Narrowing; 5] = [
-    Narrowing::Cut("SCHEDULE", 16),
-    Narrowing::Cut("ZONE", 8),
+    Narrowing::Cut { title: "SCHEDULE", limit: 16 },
+    Narrowing::Cut { title: "ZONE", limit: 8 },
     Narrowing::Drop("ZONE"),
     Narrowing::Drop("SCHEDULE"),
     Narrowing::Drop("LAST SUCCESS"),

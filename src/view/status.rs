@@ -46,15 +46,15 @@ const COLUMNS: [Column; 9] = [
 
 /// The steps that fit the table to a narrow terminal. The key and its state stay.
 const NARROWING: [Narrowing; 11] = [
-    Narrowing::Cut("NOTE", 30),
+    Narrowing::Cut { title: "NOTE", limit: 30 },
     Narrowing::Drop("FENCE"),
     Narrowing::Drop("LEASE"),
     Narrowing::Drop("PROGRAM"),
     Narrowing::Drop("LEFT"),
-    Narrowing::Cut("WHO", 12),
-    Narrowing::Cut("NOTE", 12),
+    Narrowing::Cut { title: "WHO", limit: 12 },
+    Narrowing::Cut { title: "NOTE", limit: 12 },
     Narrowing::Drop("NOTE"),
-    Narrowing::Cut("WHO", 8),
+    Narrowing::Cut { title: "WHO", limit: 8 },
     Narrowing::Drop("WHO"),
     Narrowing::Drop("FOR"),
 ];

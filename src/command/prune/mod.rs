@@ -85,14 +85,14 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
 
 /// Warns of a value of `--unused-for` that was probably meant in days or in months.
 fn warn_of_unit(text: &str) {
-    let slip = if let Ok(1..) = text.parse::<u64>() {
+    let meaning = if let Ok(1..) = text.parse::<u64>() {
         format!("seconds; add a unit, such as '{text}d'")
     } else if let Some(Ok(months @ 1..=12)) = text.strip_suffix('m').map(str::parse::<u64>) {
         format!("minutes; for months, use days: '{}d'", months * 30)
     } else {
         return;
     };
-    warn_even_if_quiet(MessageCode::AmbiguousDuration, &format!("--unused-for '{text}' is in {slip}"));
+    warn_even_if_quiet(MessageCode::AmbiguousDuration, &format!("--unused-for '{text}' is in {meaning}"));
 }
 
 impl Pruning<'_> {

@@ -24,13 +24,13 @@ static COLUMNS: [Column; 10] = [
 
 /// The steps that fit the table to a narrow terminal. The start of a hold and the way it ended stay.
 const NARROWING: [Narrowing; 10] = [
-    Narrowing::Cut("NOTE", 30),
+    Narrowing::Cut { title: "NOTE", limit: 30 },
     Narrowing::Drop("LEASE"),
     Narrowing::Drop("FENCE"),
     Narrowing::Drop("WAITED"),
     Narrowing::Drop("PROGRAM"),
-    Narrowing::Cut("WHO", 12),
-    Narrowing::Cut("NOTE", 12),
+    Narrowing::Cut { title: "WHO", limit: 12 },
+    Narrowing::Cut { title: "NOTE", limit: 12 },
     Narrowing::Drop("NOTE"),
     Narrowing::Drop("WHO"),
     Narrowing::Drop("HELD"),
@@ -38,13 +38,13 @@ const NARROWING: [Narrowing; 10] = [
 
 /// The same for several keys. The host stays longer.
 const NARROWING_OF_ALL: [Narrowing; 10] = [
-    Narrowing::Cut("NOTE", 30),
+    Narrowing::Cut { title: "NOTE", limit: 30 },
     Narrowing::Drop("LEASE"),
     Narrowing::Drop("FENCE"),
     Narrowing::Drop("PROGRAM"),
     Narrowing::Drop("NOTE"),
-    Narrowing::Cut("WHO", 12),
-    Narrowing::Cut("HOW", 16),
+    Narrowing::Cut { title: "WHO", limit: 12 },
+    Narrowing::Cut { title: "HOW", limit: 16 },
     Narrowing::Drop("WAITED"),
     Narrowing::Drop("HELD"),
     Narrowing::Drop("WHO"),

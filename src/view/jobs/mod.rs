@@ -1,4 +1,4 @@
-//! `dlock jobs`: shows how each job stands, those in trouble first.
+//! `dlock jobs`: shows how each job stands, those that need attention first.
 
 mod cells;
 mod page;
@@ -58,7 +58,7 @@ struct Search<'a> {
     today: OnceCell<Today>,
 }
 
-/// What a view has made of each job, those in trouble first.
+/// What a view has made of each job, those that need attention first.
 struct Found<R> {
     rows: Vec<(Standing, R)>,
     /// The groups of hosts, if the reader yields them.

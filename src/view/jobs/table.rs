@@ -23,7 +23,7 @@ const DAYS: usize = 5;
 /// The steps that fit the table to its width. The job and its state stay.
 const NARROWING: [Narrowing; 8] = [
     Narrowing::Drop("SCHEDULE"),
-    Narrowing::Cut("HOST", 8),
+    Narrowing::Cut { title: "HOST", limit: 8 },
     Narrowing::Drop("TOOK"),
     Narrowing::Drop("HOST"),
     Narrowing::Drop("NEXT"),

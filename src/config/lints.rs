@@ -1,6 +1,6 @@
 //! Finds what is valid in a command line, but probably not meant.
 //!
-//! Such a line may be right, and cron may run it each minute. So the caller decides how often a slip is reported.
+//! Such a line may be right, and cron may run it each minute. So the caller decides how often a lint is reported.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -14,32 +14,32 @@ use crate::output;
 
 /// A warning about a line.
 #[derive(Clone)]
-pub(crate) struct Slip {
+pub(crate) struct Lint {
     pub(crate) code: MessageCode,
     /// What the warning is about. A key gets one warning for each subject.
     pub(crate) subject: String,
     pub(crate) message: String,
 }
 
-impl Slip {
+impl Lint {
     fn new(code: MessageCode, message: String) -> Self {
         Self { code, subject: message.clone(), message }
     }
 }
 
-/// Returns the slips in the store's URL and in the variables.
-pub(crate) fn of_line(global: &args::Global, settings: &Settings) -> Vec<Slip> {
-    let url = odd_url(settings).map(|message| Slip::new(MessageCode::OddUrl, message));
-    let unread = variables::named_after_options(global).map(|message| Slip::new(MessageCode::UnknownVariable, message));
+/// Returns the lints for the store's URL and in the variables.
+pub(crate) fn of_line(global: &args::Global, settings: &Settings) -> Vec<Lint> {
+    let url = odd_url(settings).map(|message| Lint::new(MessageCode::OddUrl, message));
+    let unread = variables::named_after_options(global).map(|message| Lint::new(MessageCode::UnknownVariable, message));
     url.into_iter().chain(unread).collect()
 }
 
-/// Returns all slips of a run.
-pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global, settings: &Settings) -> Vec<Slip> {
-    let mut slips = of_line(global, settings);
+/// Returns all lints of a run.
+pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global, settings: &Settings) -> Vec<Lint> {
+    let mut lints = of_line(global, settings);
     if let Some(Rule::Scheduled(timetable)) = rule {
         let warning = zone_hint::reversed_rule(timetable.calendar.zone());
-        slips.extend(warning.map(|message| Slip::new(MessageCode::OddZone, message)));
+        lints.extend(warning.map(|message| Lint::new(MessageCode::OddZone, message)));
     }
     for (option, value) in
         [("--start-within", &run.start_within), ("--max-run", &run.max_run), ("--retry-after", &run.retry_after)]
@@ -48,15 +48,15 @@ pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global
             let message =
                 format!("{option} '{text}' is in seconds; add a unit, such as '{text}h', '{text}m' or '{text}s'");
             // A script may compute another number for each run.
-            slips.push(Slip { code: MessageCode::AmbiguousDuration, subject: option.into(), message });
+            lints.push(Lint { code: MessageCode::AmbiguousDuration, subject: option.into(), message });
         }
     }
     if line_for_sh(&run.command).is_some_and(redirects_like_bash) {
         let message = "the command has '&>', at which /bin/sh may start the job in the background, and lose its exit code; write \
                        '>FILE 2>&1' or '>>FILE 2>&1'";
-        slips.push(Slip::new(MessageCode::OddCommand, message.into()));
+        lints.push(Lint::new(MessageCode::OddCommand, message.into()));
     }
-    slips
+    lints
 }
 
 /// Returns the string after `sh -c` in a command, also behind a wrapper such as `nice`, and after options such as `-e`.

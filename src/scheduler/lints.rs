@@ -8,28 +8,28 @@ use memchr::memmem;
 use super::variables::{ALARM, HOSTS, OF_JOB, OPTIONS, RECOVERY};
 use crate::cli::args;
 use crate::codes::MessageCode;
-use crate::config::slips::Slip;
+use crate::config::lints::Lint;
 use crate::config::{self, Overrides};
 use crate::crontab::{Entry, Remark, Variable};
 use crate::job::Rule;
 
 /// The warnings about a file, each with its lines. A warning is printed once, however many lines it has.
 #[derive(Default)]
-pub(super) struct Slips(Vec<Remark>);
+pub(super) struct Lints(Vec<Remark>);
 
-impl Slips {
-    /// Notes the slips in a job, with those that `dlock run` has `found`.
-    pub(super) fn check_job(&mut self, entry: &Entry, run: &args::Run, found: Vec<Slip>) {
+impl Lints {
+    /// Notes the lints for a job, with those that `dlock run` has `found`.
+    pub(super) fn check_job(&mut self, entry: &Entry, run: &args::Run, found: Vec<Lint>) {
         let command = entry.command.as_encoded_bytes().trim_ascii_end();
         // A run finds this typo only for /bin/sh.
-        if memmem::find(command, b" &2>").is_some() && found.iter().all(|slip| slip.code != MessageCode::OddCommand) {
+        if memmem::find(command, b" &2>").is_some() && found.iter().all(|lint| lint.code != MessageCode::OddCommand) {
             self.add(
                 entry.line,
                 "the command has '&2>', which starts it in the background, so the job never fails; write '2>'",
             );
         }
-        for slip in found {
-            self.add(entry.line, slip.message);
+        for lint in found {
+            self.add(entry.line, lint.message);
         }
         if command.ends_with(b"&") && !command.ends_with(b"\\&") && !run.wait_for_background {
             self.add(entry.line, "the command ends with '&', so the job never fails; remove the '&'");
