@@ -38,6 +38,8 @@ mod skip_reason;
 mod success;
 mod tally;
 mod terms;
+#[cfg(test)]
+mod tests;
 mod timestamp;
 mod turns;
 mod unknown;
