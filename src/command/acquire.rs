@@ -136,7 +136,7 @@ fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<Requ
     misleading?;
     // The lease belongs to no process, so no later one has to recognise its holder.
     options.requester.process = None;
-    options.details.is_resource = true;
+    options.requester.is_resource = true;
     Ok(options)
 }
 
@@ -182,7 +182,7 @@ fn open(
             Fate::Finished => {}
         }
     }
-    if options.details.terms.replace {
+    if options.requester.terms.replace {
         replace::restrict(options, vec![key], None, &mut preparation)?;
     }
     Ok(preparation.store)
@@ -196,14 +196,12 @@ fn request(
     events: &mut EventLoop,
 ) -> Result<AcquireRequest, ExitError> {
     let mut request = acquire::new_request(options, store)?;
-    let mut details = options.details.clone();
-    if details.terms.owner.is_some() {
-        details.terms.ttl_ms = request.ttl.map(millis);
+    if request.terms().owner.is_some() {
+        request.info.terms.ttl_ms = request.ttl.map(millis);
     }
     if let Some(keeper) = keeper {
-        keeper.prepare(&mut request, &mut details, events);
+        keeper.prepare(&mut request, events);
     }
-    request.info = request.info.with_details(&details);
     Ok(request)
 }
 

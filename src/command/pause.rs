@@ -13,7 +13,7 @@ use crate::config::settings::Settings;
 use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, pauses};
-use crate::model::{EventKind, Holder, Key, Pause, Record};
+use crate::model::{EventKind, Holder, Key, OwnerInfo, Pause, Record};
 use crate::os::clock::{self, BootInstant};
 use crate::run::lease::enclosing_run::surrounds_this_process;
 use crate::store::{OpenMode, Reach, Store, StoreError};
@@ -51,7 +51,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         let pause = known.map_or(new.clone(), |known| Pause { lease: known.lease, since: known.since, ..new });
         let end = BootInstant::now().after(duration);
         // The mark stays if this process fails or is killed before it has reached all keys.
-        let marked = Pause { info: info.clone().of_unfinished_pause(true), ..pause.clone() };
+        let marked = Pause { info: OwnerInfo { is_unfinished_pause: true, ..info.clone() }, ..pause.clone() };
         let listed = add_to_list(settings, &*store, &marked, end);
         let selected = select(reader, &pause.pattern).map_err(unfinished)?;
         if wait.is_some() && !selected.has_used_key() {
@@ -85,7 +85,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
 /// An earlier pause leaves a record, too. So does the run with `--ignore-pause` around an earlier deploy.
 fn is_worth_a_pause(record: &Record) -> bool {
     let mut grants = record.events.iter().filter(|event| event.kind == EventKind::Granted).peekable();
-    let ignores_pauses = grants.peek().is_some() && grants.all(|grant| grant.info.details().terms.ignore_pause);
+    let ignores_pauses = grants.peek().is_some() && grants.all(|grant| grant.info.terms.ignore_pause);
     record.schedule.is_some() || !ignores_pauses && (!record.fence.is_none() || record.is_kept())
 }
 

@@ -13,7 +13,7 @@ use crate::config::settings::Settings;
 use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
-use crate::model::{Details, Key, LeaseId, OwnerInfo, Pause, matches};
+use crate::model::{Key, LeaseId, OwnerInfo, Pause, matches};
 use crate::store::{OpenMode, Store, StoreError};
 use crate::view::paused_keys::{KeyState, Selected, all, change_all, patterns, select};
 use crate::view::scan::Reader;
@@ -70,7 +70,7 @@ fn end(
         listed.iter().filter(|pause| pause.pattern == name.as_str()).map(|pause| pause.lease).collect();
     let revoke = |key: &Key, leases: &[LeaseId]| {
         let is_exemption = key == name && !name.is_pattern() && leases.iter().any(|lease| !named.contains(lease));
-        let by = by.clone().with_details(&Details { is_exemption, ..by.details() });
+        let by = OwnerInfo { is_exemption, ..by.clone() };
         if leases.is_empty() { Ok(()) } else { store.revoke(key, leases, true, &by).map(drop) }
     };
     let found = |key: &Key, state: Option<&KeyState>| state.map_or_default(|state| pauses_to_end(key, state, name));
@@ -80,7 +80,7 @@ fn end(
         for pause in listed.iter().filter(|pause| named.contains(&pause.lease)) {
             let _ = store.pause(
                 &Key::pauses(),
-                &Pause { info: pause.info.clone().of_unfinished_pause(true), ..pause.clone() },
+                &Pause { info: OwnerInfo { is_unfinished_pause: true, ..pause.info.clone() }, ..pause.clone() },
                 None,
             );
         }

@@ -113,7 +113,7 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
 /// Warns if a `holder` in this `record` is a job that will start again. The key may be one of its `--also`.
 fn warn_of_next_start(holder: &Holder, record: &Record, store: &dyn Store) {
     // A record that cannot be read costs only the warning, and must not keep a user from stopping a job.
-    let of_job = holder.info.details().job_of.and_then(|key| store.inspect(&key).ok()?);
+    let of_job = holder.info.job_of.as_ref().and_then(|key| store.inspect(key).ok()?);
     let job = JobState::of(of_job.as_ref().unwrap_or(record), store.now());
     let is_attempt = job.running_attempt().is_some_and(|attempt| attempt.info.is_same_process(&holder.info));
     if is_attempt && job.may_start_again() {

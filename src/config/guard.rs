@@ -56,7 +56,7 @@ impl GuardPlan {
         let run = args::Run { key: guard.resource, command: guard.command, close: guard.close, ..args::Run::default() };
         let mut run = RunOptions::from_args(run, &settings)?;
         // The owner in the environment is that of the lock, not of the resource.
-        run.request.details.terms.owner = None;
+        run.request.requester.terms.owner = None;
         Ok(Self { run, fence, directory, settings })
     }
 }

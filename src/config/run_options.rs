@@ -17,7 +17,7 @@ use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
 use crate::exit::{Code, ExitError};
 use crate::holder::Timeouts;
-use crate::model::{Details, Fence, Key, Mode, OwnerInfo};
+use crate::model::{Fence, Key, Mode, OwnerInfo};
 use crate::os::process::ProcessIdentity;
 use crate::output;
 
@@ -44,9 +44,8 @@ pub(crate) struct RequestOptions {
     pub(crate) min_hold: Duration,
     /// Whether the request enters the lease of the script around this process.
     pub(crate) is_in_script: bool,
-    /// The host, process and user that others see as the holder. [`Self::info`] adds the details.
+    /// The host, process and user that others see as the holder, and the terms of the request.
     pub(crate) requester: OwnerInfo,
-    pub(crate) details: Details,
 }
 
 /// The parsed arguments and settings of `dlock run`.
@@ -111,14 +110,8 @@ impl RequestOptions {
             if_fence: args.if_fence.map(Fence),
             min_hold: args.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,
             is_in_script: false,
-            requester: OwnerInfo { process, ..info(program, note) },
-            details: Details { terms, ..Details::default() },
+            requester: OwnerInfo { process, terms, ..info(program, note) },
         })
-    }
-
-    /// Returns the requester with the details, as a store keeps them.
-    pub(crate) fn info(&self) -> OwnerInfo {
-        self.requester.clone().with_details(&self.details)
     }
 }
 

@@ -220,7 +220,7 @@ impl Heartbeat {
 
     fn send_revoked(&self) {
         let describe = |by: &OwnerInfo| {
-            if by.details().terms.replace {
+            if by.terms.replace {
                 format!("{}, which has replaced this holder", by.with_note())
             } else {
                 by.with_note()

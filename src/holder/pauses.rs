@@ -81,7 +81,7 @@ pub(crate) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId
     while let Some(pause) =
         listed.iter().find(|pause| !applied.contains(&pause.lease) && !before.was_resumed(pause.lease))
     {
-        let info = pause.info.clone().of_unfinished_pause(false);
+        let info = OwnerInfo { is_unfinished_pause: false, ..pause.info.clone() };
         store.pause(key, &Pause { info, ..pause.clone() }, instead_of.take())?;
         applied.push(pause.lease);
         listed = read()?;

@@ -60,8 +60,7 @@ impl HeadStart {
         }
         // A host that has failed, too, has lost the last time by its own wait. This host then has to go first.
         let since = if has_other_failed(check) { time } else { self.time };
-        let is_of_other_host =
-            |run: &RefusedRun| run.info.details().is_scheduled && run.info.host != check.line.info.host;
+        let is_of_other_host = |run: &RefusedRun| run.info.is_scheduled && run.info.host != check.line.info.host;
         !check.record.refused_runs().iter().any(|run| run.at >= since && is_of_other_host(run))
     }
 

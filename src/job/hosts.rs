@@ -47,7 +47,9 @@ impl HostGroup {
     pub(crate) fn of(record: &Record, now: Timestamp) -> Option<Self> {
         let mut loops = Vec::new();
         for holder in &record.holders {
-            let Some((report, end)) = holder.info.details().host_report.zip(holder.ends_at()) else { continue };
+            let Some((report, end)) = holder.info.host_report.as_deref().cloned().zip(holder.ends_at()) else {
+                continue;
+            };
             let last_report = end.before(HostReport::TTL);
             let state = match report {
                 _ if now.since(last_report) > HostReport::INTERVAL + TOLERANCE => HostState::Late,
@@ -105,7 +107,7 @@ fn gone(record: &Record, loops: &[HostEntry]) -> Vec<HostEntry> {
     ends.sort_by_key(|end| end.fence);
     let mut by_host = BTreeMap::new();
     for end in ends {
-        let Some(report) = end.info.details().host_report else { continue };
+        let Some(report) = end.info.host_report.as_deref().cloned() else { continue };
         let (state, last_report) = match end.kind {
             EventKind::Expired => (HostState::Silent, end.at.before(HostReport::TTL)),
             _ => (HostState::Ended, end.at),

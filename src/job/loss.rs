@@ -42,7 +42,8 @@ impl Fingerprint {
             return None;
         }
         let note = Some("the store has lost the results of these times".into());
-        let by = OwnerInfo { note, program: None, unknown: serde_json::Map::new(), ..line.info.clone() };
+        let OwnerInfo { host, pid, user, sudo_user, process, .. } = line.info.clone();
+        let by = OwnerInfo { host, pid, user, sudo_user, note, process, ..OwnerInfo::default() };
         Some(JobNote::Dismiss(job.record.further_dismissal(until, job.now, &by)))
     }
 }

@@ -216,7 +216,7 @@ fn earlier_of(job: JobState<'_>) -> Option<&EarlierSchedule> {
 }
 
 fn occurrence_of(end: &Event) -> Option<Occurrence> {
-    end.ending.as_ref()?.details().occurrence
+    end.occurrence()
 }
 
 /// Returns the end of the open times that count as missed.

@@ -25,7 +25,7 @@ impl Namesakes {
     ///
     /// Only an attempt since the last read counts. An earlier one may have run this very line before an edit.
     pub(super) fn find<'a>(&mut self, line: &Line, job: JobState<'a>) -> Option<&'a str> {
-        let own = line.info.details().paths?;
+        let own = line.info.paths?;
         let before = *self;
         self.paths = Some(own);
         self.fence = job.record.fence;
@@ -34,7 +34,7 @@ impl Namesakes {
         }
         let running = job.running_attempt().map(|holder| (holder.fence, &holder.info));
         let ended = job.record.attempt.as_ref().map(|end| (end.fence, &end.info));
-        let is_other = |info: &OwnerInfo| info.details().paths.is_some_and(|paths| paths != own);
+        let is_other = |info: &OwnerInfo| info.paths.is_some_and(|paths| paths != own);
         let (_, other) =
             running.into_iter().chain(ended).find(|(began, info)| *began > before.fence && is_other(info))?;
         self.warned_at = Some(job.now);

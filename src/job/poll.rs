@@ -175,7 +175,7 @@ impl Poller {
 
         let job = JobState::of(record, now).with_grace(rule.map_or(GRACE, |rule| rule.grace));
         let has_pause = polled.has_paused_key || record.pauses().next().is_some();
-        let is_paused = has_pause && !line.info.details().terms.ignore_pause;
+        let is_paused = has_pause && !line.info.terms.ignore_pause;
         if is_paused || self.deadline.is_none_or(|deadline| deadline < now) || now < self.watched_since {
             self.watched_since = now;
         }

@@ -78,7 +78,7 @@ impl<'a> Registration<'a> {
     /// Returns whether a host still had the line when the job was `due`: it has asked for the key, or sent an alarm.
     fn was_wanted_at(self, due: Timestamp) -> bool {
         let is_tried = self.job.open_starts().is_some_and(|starts| starts.time >= due);
-        let is_kept_out = |run: &RefusedRun| run.info.details().is_scheduled && run.is_setback() && run.at >= due;
+        let is_kept_out = |run: &RefusedRun| run.info.is_scheduled && run.is_setback() && run.at >= due;
         let has_asked = self.job.record.refused_runs().iter().any(is_kept_out);
         is_tried || has_asked || self.job.running_attempt().is_some() || Sent::of(self.job).time >= due
     }

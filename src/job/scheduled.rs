@@ -235,7 +235,7 @@ impl<'a> ScheduledRun<'a> {
     fn deadline(&self) -> Option<(HostTime, Late)> {
         let window = self.timetable.limits.start_within()?;
         let mut refused = self.check.record.refused_runs().iter().filter(|run| run.at >= self.occurrence.time);
-        let is_explained = refused.any(|run| run.info.details().is_scheduled && run.is_setback());
+        let is_explained = refused.any(|run| run.info.is_scheduled && run.is_setback());
         Some((HostTime::showing(self.occurrence.time).after(window), Late { window, is_explained }))
     }
 

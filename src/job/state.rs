@@ -71,7 +71,7 @@ impl<'a> JobState<'a> {
 
     fn stored_success(self) -> Option<Success<'a>> {
         let end = self.record.scheduled_success.as_deref()?;
-        Some(Success { end, occurrence: end.ending.as_ref()?.details().occurrence? })
+        Some(Success { end, occurrence: end.occurrence()? })
     }
 
     /// Returns the starts of the command, unless they are forgotten or come from a wrong clock.
@@ -159,12 +159,12 @@ impl<'a> JobState<'a> {
 
     /// Returns the scheduled run that holds the key. It may have ended while nested runs go on.
     pub(crate) fn running_attempt(self) -> Option<&'a Holder> {
-        self.record.holders.iter().find(|holder| holder.info.details().is_scheduled && !holder.is_cooling())
+        self.record.holders.iter().find(|holder| holder.info.is_scheduled && !holder.is_cooling())
     }
 
     /// Returns whether a scheduled run waits for the key.
     pub(crate) fn has_waiter(self) -> bool {
-        self.record.queue.iter().any(|waiter| waiter.info.details().is_scheduled)
+        self.record.queue.iter().any(|waiter| waiter.info.is_scheduled)
     }
 
     /// Returns the end of the last scheduled run, unless that has succeeded.
@@ -190,7 +190,7 @@ impl<'a> JobState<'a> {
         let has_failed = self.last_failure().is_some();
         let is_effect = |run: &RefusedRun| run.skip_reason() == SkipReason::Cooling || has_failed && !run.is_setback();
         let is_later = |run: &RefusedRun| !is_effect(run) && ended.is_none_or(|end| run.at > end.at);
-        match self.record.refused_runs().iter().rfind(|run| run.info.details().is_scheduled && is_later(run)) {
+        match self.record.refused_runs().iter().rfind(|run| run.info.is_scheduled && is_later(run)) {
             Some(run) => Some(Attempt::Refused(run)),
             None => ended.map(Attempt::Ended),
         }

@@ -10,6 +10,7 @@ pub(super) fn processes(guarded: i32) -> Option<KeeperProcesses> {
     Some(KeeperProcesses {
         keeper: process::unique_name(std::process::id().cast_signed())?,
         guarded: process::unique_name(guarded)?,
+        unknown: serde_json::Map::new(),
     })
 }
 
@@ -18,7 +19,7 @@ pub(crate) fn is_for(holder: &Holder, pid: i32) -> bool {
     if !holder.has_keeper() || holder.info.pid != pid.unsigned_abs() {
         return false;
     }
-    match holder.info.details().keeper_processes {
+    match &holder.info.keeper_processes {
         Some(processes) => ProcessIdentity::of(pid).is_some_and(|process| process.is_named_by(&processes.guarded)),
         None => gethostname().is_ok_and(|host| host.to_string_lossy() == holder.info.host),
     }
@@ -31,7 +32,7 @@ pub(crate) fn is_for_stranger(holder: &Holder) -> bool {
 
 /// Returns whether a keeper that still runs holds the lease for the process `pid`.
 pub(crate) fn guards(holder: &Holder, pid: i32) -> bool {
-    let Some(KeeperProcesses { keeper, .. }) = holder.info.details().keeper_processes else { return false };
+    let Some(KeeperProcesses { keeper, .. }) = holder.info.keeper_processes.as_deref() else { return false };
     let keeper_pid = keeper.split('.').next().and_then(|pid| pid.parse().ok());
-    is_for(holder, pid) && keeper_pid.and_then(process::unique_name) == Some(keeper)
+    is_for(holder, pid) && keeper_pid.and_then(process::unique_name).as_ref() == Some(keeper)
 }

@@ -34,7 +34,7 @@ use crate::events::event::{Event, NOT_IN_TIME};
 use crate::events::event_loop::{EventLoop, Woken};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{Lease, LeaseSet};
-use crate::model::{self, AcquireRequest, CommandExit, Details, EventKind, Holder, Key};
+use crate::model::{self, AcquireRequest, CommandExit, EventKind, Holder, Key};
 use crate::os::clock::{BootInstant, Deadline};
 use crate::os::process::{self, KEEPER_NAME, Stat};
 
@@ -79,13 +79,13 @@ impl Keeper {
     }
 
     /// Makes a request one of this keeper. From now on, the end of the process arrives at `events` as a SIGHUP.
-    pub(crate) fn prepare(&self, request: &mut AcquireRequest, details: &mut Details, events: &mut EventLoop) {
+    pub(crate) fn prepare(&self, request: &mut AcquireRequest, events: &mut EventLoop) {
         let process = self.process;
         let sender = events.sender();
         request.attended = true;
         request.info.program = process::program(process.pid().as_raw());
-        details.has_keeper = true;
-        details.keeper_processes = kept::processes(process.pid().as_raw());
+        request.info.has_keeper = true;
+        request.info.keeper_processes = kept::processes(process.pid().as_raw()).map(Box::new);
         events.postpone(BootInstant::now(), move || {
             if process.has_ended() {
                 sender.send(Event::Signal(Signal::SIGHUP));

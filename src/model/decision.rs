@@ -3,8 +3,8 @@
 //! It is the successor of [`AcquireResult`], which is released and so cannot grow.
 
 use super::{
-    AcquireRequest, AcquireResult, Clock, Grant, Holder, Mode, Obstacle, Record, Refusal, Request, Role, Ticket,
-    Timestamp, WaitMode,
+    AcquireRequest, AcquireResult, Clock, Grant, Holder, Mode, Obstacle, Record, Refusal, Role, Ticket, Timestamp,
+    WaitMode,
 };
 
 /// The answer of a store to an acquire request.
@@ -72,7 +72,7 @@ impl Record {
             Mode::Shared | Mode::Slots(_) => holder.slot,
         });
         let obstacle = match result {
-            AcquireResult::Refused(Refusal::Lost) => self.obstacle(&Request::of(request)),
+            AcquireResult::Refused(Refusal::Lost) => self.obstacle(request),
             AcquireResult::Queued(_) => return Decision::Queued(Some(self.kept_leases())),
             _ => None,
         };

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::unknown::Unknown;
+use super::fields::Unknown;
 use super::{Fence, Forgotten, MAX_AHEAD, MAX_INTERVENTIONS, OwnerInfo, Record, Timestamp};
 
 /// The times of a job that users have given up.

@@ -1,12 +1,13 @@
 //! The events in the history of a key.
 
+use std::ops::Not;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::{Unknown, is_present, or_missing, sorted};
 use super::owner::OwnerInfo;
-use super::unknown::Unknown;
-use super::{Fence, Timestamp};
+use super::{Fence, Occurrence, Timestamp};
 
 /// How a command ended, as reported by its holder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,9 +31,34 @@ pub struct CommandExit {
     /// Whether the run had the option `--once-per`. The store then has to remember its success after a crash, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once_per: bool,
-    /// The fields that were added after this type was released, and those of newer versions of dlock.
+    /// Whether the command could not be started. The exit code is then that of dlock.
+    #[serde(rename = "not_started", default, deserialize_with = "is_present", skip_serializing_if = "Not::not")]
+    pub is_not_started: bool,
+    /// Whether the command still ran when its job with `--overlap` released the key. The exit code is then 0.
+    #[serde(rename = "ran_on", default, deserialize_with = "is_present", skip_serializing_if = "Not::not")]
+    pub has_run_on: bool,
+    /// The scheduled time that the command has run for.
+    #[serde(default, deserialize_with = "or_missing", serialize_with = "sorted")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled: Option<ScheduledFor>,
+    /// The fields of newer versions of dlock.
     #[serde(flatten)]
     pub unknown: Unknown,
+}
+
+/// The scheduled time in an exit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScheduledFor {
+    #[serde(flatten)]
+    occurrence: Occurrence,
+    #[serde(flatten)]
+    unknown: Unknown,
+}
+
+impl From<Occurrence> for ScheduledFor {
+    fn from(occurrence: Occurrence) -> Self {
+        Self { occurrence, unknown: Unknown::new() }
+    }
 }
 
 impl CommandExit {
@@ -136,6 +162,11 @@ impl Event {
     #[must_use]
     pub fn is_success(&self) -> bool {
         self.kind == EventKind::Released && !self.secondary && self.ending.as_ref().is_some_and(CommandExit::is_success)
+    }
+
+    /// Returns the scheduled time that the command has run for, if this is its release.
+    pub(crate) fn occurrence(&self) -> Option<Occurrence> {
+        Some(self.ending.as_ref()?.scheduled.as_ref()?.occurrence)
     }
 
     /// Returns when the lease was granted, if this is its end.

@@ -1,14 +1,15 @@
-//! What a loop of `dlock cron` tells the store about itself. It is a detail of the loop's lease on the key of its group.
+//! What a loop of `dlock cron` tells the store about itself. It is a part of the loop's lease on the key of its group.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::{Key, Timestamp};
 
 /// The report of one loop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct HostReport {
+pub struct HostReport {
     pub(crate) group: Key,
     /// How many hosts the group must have.
     pub(crate) minimum: u32,
@@ -21,6 +22,8 @@ pub(crate) struct HostReport {
     pub(crate) is_broken: bool,
     /// Whether it only waits for its running jobs.
     pub(crate) is_ending: bool,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
 }
 
 impl HostReport {

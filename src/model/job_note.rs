@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::record::Record;
-use super::unknown::Unknown;
 use super::{Clock, Dismissed, Fence, LevelId, LevelState, Mark, Neighbours, Periods, Timestamp};
 
 /// The starts of a job's command. Only the holder of the key changes them, before its command starts.

@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::record::Record;
-use super::unknown::Unknown;
 use super::{Fence, LevelId, Terms};
 
 /// How many owners a record keeps besides those that held the key at the last grant to an owner.

@@ -13,7 +13,6 @@ use super::request::{
     AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
     WaitMode,
 };
-use super::terms::{Request, StoredTerms};
 use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
 
 /// The maximum time that a proposed fence may be ahead of the record's clock.
@@ -25,12 +24,12 @@ impl Record {
     /// Requests the key. A repeated request for a level that holds the key returns the same grant.
     pub fn acquire(&mut self, clock: &dyn Clock, request: &AcquireRequest) -> AcquireResult {
         self.prune(clock, Some(request.level));
-        let result = self.decide(clock.now(), &Request::of(request));
+        let result = self.decide(clock.now(), request);
         self.offer(clock.now());
         result
     }
 
-    fn decide(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
+    fn decide(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
         if let Some(holder) =
             self.holders.iter().find(|holder| holder.levels.iter().any(|level| level.id == request.level))
         {
@@ -59,8 +58,8 @@ impl Record {
         self.grant_or_enqueue(now, request)
     }
 
-    fn grant_or_enqueue(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
-        let terms = &request.terms;
+    fn grant_or_enqueue(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+        let terms = request.terms();
         self.pass_pause(terms);
         let position = self.position(request);
         let place = self.place_ahead(terms).filter(|_| position.is_none());
@@ -132,10 +131,10 @@ impl Record {
         self.events.iter_mut().filter(|event| event.fence == old).for_each(|event| event.fence = new);
     }
 
-    fn grant(&mut self, now: Timestamp, request: &Request, waiter: Option<&Waiter>) -> Grant {
+    fn grant(&mut self, now: Timestamp, request: &AcquireRequest, waiter: Option<&Waiter>) -> Grant {
         let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
         let fence = self.next_fence(now, request.proposal);
-        let terms = &request.terms;
+        let terms = request.terms();
         let is_unused = |slot: &u32| self.holders.iter().all(|holder| holder.slot != Some(*slot));
         let holder = Holder {
             lease: request.lease,
@@ -153,7 +152,6 @@ impl Record {
             slot: if let Mode::Slots(size) = request.mode { (1..=size.get()).find(is_unused) } else { None },
             sequence_before: terms.sequence.and(self.sequence),
             entered: false,
-            terms: StoredTerms::default(),
             unknown: serde_json::Map::new(),
         };
         self.apply_terms(request.lease, terms);
@@ -177,11 +175,11 @@ impl Record {
         AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
     }
 
-    fn reenter(&mut self, now: Timestamp, request: &Request) -> AcquireResult {
+    fn reenter(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
         if self.obstacle(request).is_some() {
             return AcquireResult::Refused(Refusal::Lost);
         }
-        let terms = &request.terms;
+        let terms = request.terms();
         let Some(index) =
             self.holders.iter().position(|holder| holder.lease == request.lease && holder.is_open_to(terms))
         else {
@@ -217,12 +215,12 @@ impl Record {
     }
 
     /// Returns the answer to a request that cannot enter this lease now.
-    fn deny_reentry(&self, now: Timestamp, holder: &Holder, request: &Request) -> Option<AcquireResult> {
+    fn deny_reentry(&self, now: Timestamp, holder: &Holder, request: &AcquireRequest) -> Option<AcquireResult> {
         let refusal = if self.has_unexpected_fence(request) {
             Refusal::Fence(self.fence)
         } else if !holder.mode.contains(request.mode) {
             Refusal::Narrower(holder.mode)
-        } else if holder.depth_of(&request.terms) > request.max_reentry as usize {
+        } else if holder.depth_of(request.terms()) > request.max_reentry as usize {
             Refusal::TooDeep(request.max_reentry)
         } else if holder.rivals(request).next().is_some() {
             return Some(AcquireResult::Busy(vec![holder.clone()], 0));
@@ -297,7 +295,7 @@ impl Record {
         if !holder.levels.is_empty() {
             return Released::Left;
         }
-        let has_run = event.ending.as_ref().is_some_and(|ending| !ending.details().is_not_started);
+        let has_run = event.ending.as_ref().is_some_and(|ending| !ending.is_not_started);
         let cooling =
             has_run && holder.hold_until.is_some_and(|until| now < until.after(self.grace)) && !holder.revoked;
         let is_unused = event.ending.is_none() && id == holder.lease && self.is_last_event(holder);

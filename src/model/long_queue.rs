@@ -6,7 +6,7 @@
 use memchr::memmem;
 use serde_json::value::RawValue;
 
-use super::details::TERMS_START;
+use super::terms::TERMS_START;
 use super::{Key, LevelId, LevelState, OFFERS, Record, RecordError};
 
 /// How many waiters of a long queue are parsed, if the first one wants the key for itself.
@@ -156,7 +156,6 @@ mod tests {
             offered_at: None,
             info: OwnerInfo { note: Some(r#"]},"queue":[{"é\"#.repeat(9)), ..OwnerInfo::default() }.into(),
             reads_offer: false,
-            terms: crate::model::terms::StoredTerms::default(),
             unknown: serde_json::Map::new(),
         }));
         record

@@ -5,9 +5,9 @@
 
 mod death;
 mod decision;
-mod details;
 mod dismissal;
 mod event_log;
+mod fields;
 mod forget;
 mod history;
 mod host_report;
@@ -42,12 +42,10 @@ mod terms;
 mod tests;
 mod timestamp;
 mod turns;
-mod unknown;
 mod unlock;
 
 pub(crate) use self::death::next_span;
 pub(crate) use self::decision::Decision;
-pub(crate) use self::details::{Details, ExitDetails, KeeperProcesses};
 pub(crate) use self::dismissal::{Dismissal, Dismissed};
 pub(crate) use self::event_log::EventBatch;
 pub use self::event_log::EventLog;
@@ -67,6 +65,7 @@ pub(crate) use self::mark::{Mark, MarkName};
 pub use self::mode::Mode;
 pub(crate) use self::obstacle::{BuildState, Obstacle};
 pub(crate) use self::outcome::RunResult;
+pub(crate) use self::owner::KeeperProcesses;
 pub use self::owner::OwnerInfo;
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
@@ -82,5 +81,5 @@ pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, MAX_AHEAD, Neighbours, Occurrence};
 pub(crate) use self::skip_reason::SkipReason;
 pub(crate) use self::tally::{Counts, Failure, Tally};
-pub(crate) use self::terms::{Request, Terms};
+pub(crate) use self::terms::Terms;
 pub use self::timestamp::Timestamp;

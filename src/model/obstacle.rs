@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::owner::OwnerInfo;
 use super::record::Record;
-use super::terms::{Request, Terms};
-use super::unknown::Unknown;
+use super::request::AcquireRequest;
+use super::terms::Terms;
 use super::{Clock, Holder, LeaseId, LevelId, LevelState, Timestamp, Waiter};
 
 /// How long a record remembers a removed waiter that has not noticed it. The waiter may be frozen.
@@ -46,8 +47,8 @@ pub(crate) struct Removal {
 
 impl Record {
     /// Returns why a request is refused, whether or not the key is free.
-    pub(crate) fn obstacle(&self, request: &Request) -> Option<Obstacle> {
-        let terms = &request.terms;
+    pub(crate) fn obstacle(&self, request: &AcquireRequest) -> Option<Obstacle> {
+        let terms = request.terms();
         // A build that is inside its lease finishes, whoever waits.
         if request.level != request.lease {
             return self.superseding(terms.sequence?, self.sequence?);

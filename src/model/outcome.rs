@@ -20,7 +20,7 @@ pub(crate) enum RunResult {
 impl OwnerInfo {
     /// Returns whether the request is that of a run for its own key. Only such runs make a key a job.
     pub(crate) fn is_of_run(&self) -> bool {
-        self.program.is_some() && !self.details().is_resource
+        self.program.is_some() && !self.is_resource
     }
 }
 
@@ -38,6 +38,6 @@ impl Event {
             (_, Some(ending)) if ending.is_success() => RunResult::Ok,
             (_, Some(_)) => RunResult::Failed,
         };
-        Some(if self.info.details().is_resource { RunResult::Held } else { result })
+        Some(if self.info.is_resource { RunResult::Held } else { result })
     }
 }

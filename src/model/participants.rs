@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::history::{CommandExit, Event, EventKind};
 use super::owner::OwnerInfo;
 use super::record::Ticket;
-use super::terms::StoredTerms;
 use super::turns::InnerRun;
-use super::unknown::Unknown;
 use super::{Fence, Lazy, LeaseId, LevelId, Mode, Timestamp};
 
 /// A lease that holds a key.
@@ -51,8 +50,6 @@ pub struct Holder {
     /// Whether the lease is attended only because a run is inside.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) entered: bool,
-    #[serde(skip)]
-    pub(super) terms: StoredTerms,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }
@@ -120,8 +117,6 @@ pub struct Waiter {
     /// Other stores do not set it. Both meanings share one field, because released versions read it under this name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_offer: bool,
-    #[serde(skip)]
-    pub(super) terms: StoredTerms,
     #[serde(flatten)]
     pub(super) unknown: Unknown,
 }

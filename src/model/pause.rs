@@ -6,13 +6,12 @@
 
 use std::time::Duration;
 
+use super::fields::Unknown;
 use super::history::{Event, EventKind};
 use super::owner::OwnerInfo;
 use super::participants::Holder;
 use super::record::Record;
-use super::terms::StoredTerms;
-use super::unknown::Unknown;
-use super::{Clock, Details, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
+use super::{Clock, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
 
 /// A request to grant no key that matches a pattern.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,7 +63,6 @@ impl Record {
                 slot: None,
                 sequence_before: None,
                 entered: false,
-                terms: StoredTerms::default(),
                 unknown: Unknown::new(),
             };
             // Redis has the holders in the order of their fences.
@@ -104,14 +102,6 @@ impl Record {
     /// Returns the additional holders of a paused key, one for each pause.
     pub fn pauses(&self) -> impl Iterator<Item = &Holder> {
         self.holders.iter().filter(|holder| holder.pause.is_some())
-    }
-}
-
-impl OwnerInfo {
-    /// Returns the description of a pause with or without the mark that it may not have reached all its keys.
-    pub(crate) fn of_unfinished_pause(self, is_unfinished_pause: bool) -> Self {
-        let details = Details { is_unfinished_pause, ..self.details() };
-        self.with_details(&details)
     }
 }
 

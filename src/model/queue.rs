@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use super::fields::Unknown;
 use super::participants::Waiter;
 use super::record::Record;
 use super::request::{AcquireRequest, AcquireResult};
-use super::terms::{Request, StoredTerms, Terms};
-use super::unknown::Unknown;
+use super::terms::Terms;
 use super::{Mode, Timestamp};
 
 /// The time that a waiter has to take the key when it is its turn. Afterwards it is removed from the queue.
@@ -59,7 +59,7 @@ impl Record {
     pub(super) fn enqueue(
         &mut self,
         now: Timestamp,
-        request: &Request,
+        request: &AcquireRequest,
         place: Option<usize>,
         until: Option<Timestamp>,
     ) -> AcquireResult {
@@ -73,11 +73,10 @@ impl Record {
                 offered_at: None,
                 info: request.info.clone().into(),
                 reads_offer: false,
-                terms: StoredTerms::default(),
                 unknown: Unknown::new(),
             };
             self.queue.insert(place.unwrap_or(self.queue.len()), waiter);
-            self.dismiss_superseded(&request.terms);
+            self.dismiss_superseded(request.terms());
         }
         let position = self.position(request).unwrap_or_default();
         self.queue[position].until = until;

@@ -14,12 +14,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::event_log::{EventBatch, EventLog};
+use super::fields::Unknown;
 use super::history::{Event, EventKind};
 use super::known_owners::KnownOwner;
 use super::obstacle::Removal;
 use super::owner::OwnerInfo;
 use super::refused_run::RefusedRun;
-use super::unknown::Unknown;
 use super::{
     Dismissed, Fence, Forgotten, Holder, Key, Lazy, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Tally,
     Timestamp, Waiter,

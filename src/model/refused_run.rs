@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::owner::OwnerInfo;
-use super::unknown::Unknown;
 use super::{SkipReason, Timestamp};
 
 /// A run that did not get a key.
@@ -51,7 +51,7 @@ impl RefusedRun {
 
     /// Returns whether the run did not get a key of `--also`, and this is the note at its own key.
     pub(crate) fn is_at_further_key(&self) -> bool {
-        self.info.details().busy_key.is_some()
+        self.info.busy_key.is_some()
     }
 
     /// Returns whether the refusal kept the run from work that was due. The others are the routine of a schedule.

@@ -3,15 +3,15 @@
 use super::owner::OwnerInfo;
 use super::participants::{Holder, Waiter};
 use super::record::Record;
-use super::terms::Request;
+use super::request::AcquireRequest;
 use super::{Timestamp, WaitMode};
 
 impl Record {
     /// Makes room for a request with `--replace`, before it gets the key or joins the queue.
     ///
     /// A waiter repeats this with each request, because a pause may have ended. It spares the holders that came after it.
-    pub(super) fn replace(&mut self, now: Timestamp, request: &Request) {
-        if !request.terms.replace || request.wait_mode == WaitMode::None || request.if_fence.is_some() {
+    pub(super) fn replace(&mut self, now: Timestamp, request: &AcquireRequest) {
+        if !request.terms().replace || request.wait_mode == WaitMode::None || request.if_fence.is_some() {
             return;
         }
         let by = OwnerInfo { process: None, ..request.info.clone() };
@@ -22,12 +22,12 @@ impl Record {
                 self.note_removal(now, lease, &by);
             }
         }
-        if self.is_kept_out(&request.terms) {
+        if self.is_kept_out(request.terms()) {
             return;
         }
         let is_older = |holder: &&Holder| {
             asked_at.is_none_or(|own| holder.asked_at <= own)
-                && request.terms.spares_since.is_none_or(|since| self.is_for_time_before(holder, since))
+                && request.terms().spares_since.is_none_or(|since| self.is_for_time_before(holder, since))
                 && may_stop(request, holder)
         };
         let older = self.holders.iter().filter(|holder| holder.pause.is_none() && !holder.revoked).filter(is_older);
@@ -41,18 +41,18 @@ impl Record {
     ///
     /// Hosts choose scheduled times by their own clocks. So the clock of the store does not tell which one a run is for.
     pub(crate) fn is_for_time_before(&self, holder: &Holder, time: Timestamp) -> bool {
-        if !holder.info.details().is_scheduled {
+        if !holder.info.is_scheduled {
             return holder.asked_at < time;
         }
         self.starts.as_ref().is_some_and(|starts| starts.fence == holder.fence && starts.time < time)
     }
 
     /// Returns whether a new request supersedes a waiter because both have `--replace`. Different build numbers decide by themselves.
-    fn takes_place_of(&self, request: &Request, waiter: &Waiter) -> bool {
-        if !waiter.terms().replace || !self.may_supersede(&request.terms, waiter.terms()) {
+    fn takes_place_of(&self, request: &AcquireRequest, waiter: &Waiter) -> bool {
+        if !waiter.terms().replace || !self.may_supersede(request.terms(), waiter.terms()) {
             return false;
         }
-        match (request.info.details().build(), waiter.info.details().build()) {
+        match (request.info.build(), waiter.info.build()) {
             (Some(own), Some(other)) => own == other,
             _ => true,
         }
@@ -60,7 +60,7 @@ impl Record {
 }
 
 /// Returns whether a request may stop a holder. A build stops only older builds of its own main key.
-fn may_stop(request: &Request, holder: &Holder) -> bool {
-    let Some(own) = request.info.details().build() else { return true };
+fn may_stop(request: &AcquireRequest, holder: &Holder) -> bool {
+    let Some(own) = request.info.build() else { return true };
     holder.build().is_some_and(|other| other.main == own.main && other.number < own.number)
 }

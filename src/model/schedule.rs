@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
+use super::fields::Unknown;
 use super::history::{Event, EventKind};
 use super::record::Record;
-use super::unknown::Unknown;
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
 pub(crate) const MAX_AHEAD: Duration = Duration::from_mins(5);
@@ -154,6 +154,6 @@ impl Event {
     /// Returns whether this is the end of a scheduled run that was not skipped.
     pub(crate) fn ends_attempt(&self) -> bool {
         (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
-            && self.info.is_scheduled()
+            && self.info.is_scheduled
     }
 }

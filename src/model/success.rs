@@ -62,7 +62,7 @@ impl Record {
         event.secondary = !is_job && event.ending.as_ref().is_some_and(CommandExit::is_success);
         if has_succeeded && is_outermost && is_job {
             self.success = Some(Box::new(event.clone()));
-            if event.ending.as_ref().is_some_and(|ending| ending.details().occurrence.is_some()) {
+            if event.occurrence().is_some() {
                 self.scheduled_success = Some(Box::new(event.clone()));
             }
         } else if event.secondary && holder.levels.is_empty() {

@@ -9,8 +9,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::periods::{Period, Periods, UNKNOWN, Unit};
-use super::unknown::Unknown;
 use super::{CommandExit, Event, EventKind, Fence, Forgotten, OwnerInfo, Record, RunResult, Timestamp};
 
 /// The number of failures that are kept.

@@ -1,24 +1,23 @@
 //! The terms of a request: its build number, the name of its owner, and its rights in the queue.
-//!
-//! They are a part of its [`Details`](super::Details). A request, a holder and a waiter each parse them once, and have them
-//! as a field.
 
-use std::fmt;
-use std::ops::Deref;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::details::{Build, TERMS_START};
+use super::fields::Unknown;
+use super::owner::Build;
 use super::participants::{Holder, Waiter};
 use super::{AcquireRequest, LevelId, Timestamp};
+
+/// How the terms begin in JSON. Quotes in strings are escaped, so no text of a user looks like this.
+pub(super) const TERMS_START: &str = r#""terms":{"#;
 
 /// What a request demands besides its mode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a stored field")]
-pub(crate) struct Terms {
+pub struct Terms {
     /// The number of the build. A request is refused if a higher one waits for the key, or has got it.
     #[serde(
         skip_serializing_if = "Option::is_none",
@@ -53,57 +52,8 @@ pub(crate) struct Terms {
     /// The levels around a nested run. It enters the lease of an owner only while one of them is there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) inside: Vec<LevelId>,
-}
-
-/// The terms of a request without any.
-static NO_TERMS: Terms = Terms {
-    sequence: None,
-    tentative: false,
-    owner: None,
-    ttl_ms: None,
-    first: false,
-    ignore_pause: false,
-    replace: false,
-    spares_since: None,
-    nested: false,
-    inside: Vec::new(),
-};
-
-/// The terms of a holder or a waiter, once they were needed. Most changes of a long queue need few of them.
-#[derive(Clone, Default)]
-pub(super) struct StoredTerms(OnceLock<Option<Box<Terms>>>);
-
-/// All are equal, because they only repeat a part of the `info` beside them.
-impl PartialEq for StoredTerms {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl fmt::Debug for StoredTerms {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("..")
-    }
-}
-
-/// An [`AcquireRequest`] with its terms.
-pub(crate) struct Request<'a> {
-    request: &'a AcquireRequest,
-    pub(super) terms: Terms,
-}
-
-impl<'a> Request<'a> {
-    pub(crate) fn of(request: &'a AcquireRequest) -> Self {
-        Self { request, terms: request.terms() }
-    }
-}
-
-impl Deref for Request<'_> {
-    type Target = AcquireRequest;
-
-    fn deref(&self) -> &AcquireRequest {
-        self.request
-    }
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
 }
 
 /// Writes a number as text, since the script of Redis would round it.
@@ -117,6 +67,11 @@ fn read_digits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>
 }
 
 impl Terms {
+    /// Returns whether the request has no terms, not even those of a newer version.
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     /// Returns the ttl of a lease that belongs to its owner.
     pub(crate) fn ttl(&self) -> Option<Duration> {
         self.ttl_ms.map(Duration::from_millis)
@@ -149,46 +104,41 @@ impl Terms {
 
 impl AcquireRequest {
     /// Returns the terms of the request.
-    pub(crate) fn terms(&self) -> Terms {
-        self.info.details().terms
+    pub(crate) const fn terms(&self) -> &Terms {
+        &self.info.terms
     }
 }
 
 impl Waiter {
     /// Returns whether the waiter has any terms. Such a waiter stays in the record, however long the queue is.
     pub(crate) fn has_terms(&self) -> bool {
-        self.stored_terms().is_some()
+        self.info.may_contain(TERMS_START) && !self.info.terms.is_empty()
     }
 
-    /// Returns the terms of the waiter.
+    /// Returns the terms of the waiter. Most waiters have none, and their `info` is not parsed for that.
     pub(crate) fn terms(&self) -> &Terms {
-        self.stored_terms().unwrap_or(&NO_TERMS)
-    }
-
-    fn stored_terms(&self) -> Option<&Terms> {
-        let has_any = || self.info.may_contain(TERMS_START) && self.info.has_terms();
-        self.terms.0.get_or_init(|| has_any().then(|| self.info.details().terms.into())).as_deref()
+        static NONE: LazyLock<Terms> = LazyLock::new(Terms::default);
+        if self.info.may_contain(TERMS_START) { &self.info.terms } else { &NONE }
     }
 }
 
 impl Holder {
     /// Returns the terms of the holder.
-    pub(crate) fn terms(&self) -> &Terms {
-        let parse = || self.info.has_terms().then(|| self.info.details().terms.into());
-        self.terms.0.get_or_init(parse).as_deref().unwrap_or(&NO_TERMS)
+    pub(crate) const fn terms(&self) -> &Terms {
+        &self.info.terms
     }
 
     /// Returns the build that uses the lease: that of the step inside, or else the one that has acquired it.
     pub(super) fn build(&self) -> Option<Build> {
         match self.steps().find_map(|step| step.sequence) {
             Some(number) => Some(Build { main: None, number }),
-            None => self.info.details().build(),
+            None => self.info.build(),
         }
     }
 
     /// Returns whether a keeper holds this lease for a script.
-    pub(crate) fn has_keeper(&self) -> bool {
-        self.info.has_keeper()
+    pub(crate) const fn has_keeper(&self) -> bool {
+        self.info.has_keeper
     }
 
     /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.

@@ -11,9 +11,9 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{
-    AcquireRequest, CommandExit, Details, EarlierSchedule, EventBatch, ExitDetails, Fence, FirstTime, Forgotten,
-    HostReport, JobNote, KeeperProcesses, Key, LeaseId, Limits, MarkName, MissedTimes, Mode, Neighbours, Occurrence,
-    OwnerInfo, Pause, Periods, Record, RefusedRun, Schedule, Starts, Terms, Timestamp, WaitMode,
+    AcquireRequest, CommandExit, EarlierSchedule, EventBatch, Fence, FirstTime, Forgotten, HostReport, JobNote,
+    KeeperProcesses, Key, LeaseId, Limits, MarkName, MissedTimes, Mode, Neighbours, Occurrence, OwnerInfo, Pause,
+    Periods, Record, RefusedRun, Schedule, Starts, Terms, Timestamp, WaitMode,
 };
 
 const DUMP: &str = include_str!("../../tests/released/data/0.7.0/file.json");
@@ -50,11 +50,11 @@ fn user() -> OwnerInfo {
 }
 
 fn user_with(terms: Terms) -> OwnerInfo {
-    user().with_details(&Details { terms, ..Details::default() })
+    OwnerInfo { terms, ..user() }
 }
 
 fn scheduled_run() -> OwnerInfo {
-    user().with_details(&Details { is_scheduled: true, ..Details::default() })
+    OwnerInfo { is_scheduled: true, ..user() }
 }
 
 fn user_with_all_facts() -> OwnerInfo {
@@ -77,9 +77,11 @@ fn user_with_all_facts() -> OwnerInfo {
         checksum: 513,
         is_broken: true,
         is_ending: false,
+        unknown: serde_json::Map::new(),
     };
-    let processes = KeeperProcesses { keeper: "boot/9/1".into(), guarded: "boot/8/1".into() };
-    user().with_details(&Details {
+    let processes =
+        KeeperProcesses { keeper: "boot/9/1".into(), guarded: "boot/8/1".into(), unknown: serde_json::Map::new() };
+    OwnerInfo {
         terms,
         is_scheduled: true,
         is_resource: true,
@@ -88,22 +90,30 @@ fn user_with_all_facts() -> OwnerInfo {
         build_of: Some((key("main"), 7)),
         next_key: Some(key("next")),
         has_keeper: true,
-        keeper_processes: Some(processes),
+        keeper_processes: Some(Box::new(processes)),
         is_unfinished_pause: true,
         is_exemption: true,
         paths: Some(65_535),
-        host_report: Some(report),
-    })
+        host_report: Some(Box::new(report)),
+        ..user()
+    }
 }
 
 fn scheduled_success() -> CommandExit {
-    let exit = CommandExit { exit: Some(0), once_per: true, pauses_seen: true, ..CommandExit::default() };
-    exit.with_details(ExitDetails { occurrence: Some(occurrence()), ..ExitDetails::default() })
+    let scheduled = Some(occurrence().into());
+    CommandExit { exit: Some(0), once_per: true, pauses_seen: true, scheduled, ..CommandExit::default() }
 }
 
 fn exit_with_all_facts() -> CommandExit {
-    let exit = CommandExit { exit: Some(76), signal: Some(15), stopped: true, also: true, ..scheduled_success() };
-    exit.with_details(ExitDetails { is_not_started: true, has_run_on: true, occurrence: Some(occurrence()) })
+    CommandExit {
+        exit: Some(76),
+        signal: Some(15),
+        stopped: true,
+        also: true,
+        is_not_started: true,
+        has_run_on: true,
+        ..scheduled_success()
+    }
 }
 
 fn request(number: u8, info: OwnerInfo) -> AcquireRequest {
@@ -237,7 +247,9 @@ fn a_record_of_0_7_0_is_written_as_it_was_read() {
     let dumped: Vec<&str> = files.iter().filter_map(|file| file["record"].as_str()).collect();
     assert!(dumped.len() > 30, "{}", dumped.len());
     for text in OF_BINARY.lines().chain(OF_MODEL.lines()).chain(dumped) {
-        assert_eq!(text_of(&parse_fully(text)), text);
+        let record = parse_fully(text);
+        assert_eq!(text_of(&record), text);
+        assert!(!format!("{record:?}").contains("unknown: {\""), "a fact is no field: {record:?}");
     }
 }
 
@@ -256,4 +268,45 @@ fn the_terms_of_a_nested_run_are_sorted_among_the_others() {
     let text = serde_json::to_string(&user_with(terms)).expect("JSON");
     let end = r#","terms":{"first":true,"inside":["01010101010101010101010101010101"],"nested":true,"sequence":"1"}}"#;
     assert!(text.ends_with(end), "{text}");
+}
+
+#[test]
+fn a_change_of_one_fact_keeps_what_a_newer_version_has_added_to_others() {
+    let stored = concat!(
+        r#"{"host":"h","pid":1,"user":"u","host_report":{"checksum":1,"group":"g","is_broken":false,"is_ending":false,"#,
+        r#""load":3,"minimum":1,"since":1,"version":"v"},"keeper_processes":{"guarded":"g","job":2,"keeper":"k"},"#,
+        r#""terms":{"first":true,"rank":5,"replace":true},"unfinished":true,"newer":[1]}"#
+    );
+    let info: OwnerInfo = serde_json::from_str(stored).expect("JSON");
+    let changed = OwnerInfo { is_unfinished_pause: false, ..info };
+    assert_eq!(serde_json::to_string(&changed).expect("JSON"), stored.replace(r#""unfinished":true,"#, ""));
+
+    let stored = r#"{"exit":127,"not_started":true,"scheduled":{"next":2,"offset":5,"time":1},"newer":[1]}"#;
+    let exit: CommandExit = serde_json::from_str(stored).expect("JSON");
+    assert_eq!(serde_json::to_string(&exit).expect("JSON"), stored);
+}
+
+#[test]
+fn the_terms_of_a_newer_version_count_as_terms() {
+    let info: OwnerInfo = serde_json::from_str(r#"{"host":"h","pid":1,"user":"u","terms":{"rank":5}}"#).expect("JSON");
+    assert!(!info.terms.is_empty());
+}
+
+#[test]
+fn a_flag_is_set_whatever_its_value_is() {
+    let stored = r#"{"host":"h","pid":1,"user":"u","scheduled":{"until":7}}"#;
+    assert!(serde_json::from_str::<OwnerInfo>(stored).expect("JSON").is_scheduled);
+}
+
+#[test]
+fn a_damaged_fact_counts_as_missing_and_hides_no_other() {
+    let plain = OwnerInfo { host: "h".into(), pid: 1, user: "u".into(), is_resource: true, ..OwnerInfo::default() };
+    for name in ["build_of", "busy_key", "host_report", "job_of", "keeper_processes", "next_key", "paths", "terms"] {
+        for damaged in [r#""""#, "-1", "null", r#"{"first":7}"#] {
+            let stored = format!(r#"{{"host":"h","pid":1,"user":"u","{name}":{damaged},"resource":true}}"#);
+            assert_eq!(serde_json::from_str::<OwnerInfo>(&stored).expect("JSON"), plain, "{stored}");
+        }
+    }
+    let exit: CommandExit = serde_json::from_str(r#"{"exit":0,"scheduled":{"time":"noon"}}"#).expect("JSON");
+    assert_eq!(exit, CommandExit { exit: Some(0), ..CommandExit::default() });
 }

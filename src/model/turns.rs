@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::fields::Unknown;
 use super::participants::{Holder, Level};
-use super::unknown::Unknown;
-use super::{Mode, OwnerInfo, Request, Terms};
+use super::{AcquireRequest, Mode, OwnerInfo, Terms};
 
 /// A run that has entered a lease.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,16 +18,16 @@ pub(crate) struct InnerRun {
     unknown: Unknown,
 }
 
-impl Request<'_> {
+impl AcquireRequest {
     /// Returns the run that this re-entry adds to a lease. Returns `None` if dlock only enters for a moment, to set a term.
     pub(super) fn inner_run(&self) -> Option<Box<InnerRun>> {
         let run = || InnerRun { info: self.info.clone(), shared: self.shares_turn(), unknown: Unknown::new() };
-        self.terms.is_inner_run().then(|| Box::new(run()))
+        self.terms().is_inner_run().then(|| Box::new(run()))
     }
 
     /// Returns whether the run may be inside beside other shared runs. A step may not, because it has a fencing token of its own.
     fn shares_turn(&self) -> bool {
-        self.mode == Mode::Shared && !self.terms.is_step()
+        self.mode == Mode::Shared && !self.terms().is_step()
     }
 }
 
@@ -39,8 +39,8 @@ impl Level {
 
 impl Holder {
     /// Returns the levels for whose end a re-entry has to wait.
-    pub(crate) fn rivals<'a>(&'a self, request: &'a Request) -> impl Iterator<Item = &'a Level> {
-        self.levels_beside(&request.terms).filter(|level| !(request.shares_turn() && level.is_shared()))
+    pub(crate) fn rivals<'a>(&'a self, request: &'a AcquireRequest) -> impl Iterator<Item = &'a Level> {
+        self.levels_beside(request.terms()).filter(|level| !(request.shares_turn() && level.is_shared()))
     }
 
     /// Returns the number of levels around a re-entry with these terms. The lease itself always counts.
@@ -51,12 +51,12 @@ impl Holder {
     /// Returns whether a re-entry needs the lease for itself, although a run around it shares the lease with another run.
     ///
     /// Such a request must not wait: the other run may make the same request, and both would wait for ever.
-    pub(crate) fn is_shared_around(&self, request: &Request) -> bool {
+    pub(crate) fn is_shared_around(&self, request: &AcquireRequest) -> bool {
         let shares_with = |rival: &Level, around: &Level| {
-            rival.run.as_ref().is_some_and(|run| run.shared && !run.info.details().terms.inside.contains(&around.id))
+            rival.run.as_ref().is_some_and(|run| run.shared && !run.info.terms.inside.contains(&around.id))
         };
         let mut around =
-            self.levels.iter().filter(|level| level.is_shared() && request.terms.inside.contains(&level.id));
+            self.levels.iter().filter(|level| level.is_shared() && request.terms().inside.contains(&level.id));
         around.any(|around| self.rivals(request).any(|rival| shares_with(rival, around)))
     }
 

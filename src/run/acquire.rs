@@ -22,7 +22,7 @@ impl Run<'_> {
         self.join_named_lease()?;
         self.check_job_early()?;
         acquire::check_mode(&self.plan.options.request, &*self.store)?;
-        if self.plan.options.request.details.terms.replace {
+        if self.plan.options.request.requester.terms.replace {
             self.restrict_replacement()?;
         }
         let Plan { options, settings, enclosing, may_outlive, pool, .. } = &mut self.plan;
@@ -52,7 +52,7 @@ impl Run<'_> {
     fn join_named_lease(&mut self) -> Result<(), Stop> {
         // `dlock guard` has a store of its own.
         let Some(lease) = self.plan.enclosing.named().filter(|_| self.plan.may_outlive) else { return Ok(()) };
-        let (keys, terms) = (self.plan.keys(), self.plan.options.request.details.terms.clone());
+        let (keys, terms) = (self.plan.keys(), self.plan.options.request.requester.terms.clone());
         let read = move |store: &dyn Store| own_script::key_of(store, &keys, lease, &terms);
         if let Some(key) = self.supervision.preparation(&self.store).read(read)?.flatten() {
             self.plan.join_script(&*self.store, &key, lease)?;
@@ -115,7 +115,7 @@ impl Run<'_> {
         let has_waited = main.limits.wait != Some(Duration::ZERO);
         // The job may have succeeded during the wait. Or an attempt has begun since the first check, and the host wants its turn.
         if let Some(job) = &mut self.plan.job
-            && (has_waited || !job.is_checked || main.details.is_scheduled)
+            && (has_waited || !job.is_checked || main.requester.is_scheduled)
         {
             let record = match taken.record.take() {
                 Some(record) if record.key == main.key => Ok(Some(*record)),

@@ -91,7 +91,7 @@ impl Acquisition<'_> {
         let keep = |leases: &mut LeaseSet, events: &EventLoop| {
             leases.keep(plan.policy.kill_after, events).map_err(|error| ExitError::os("cannot renew a lease", &error))
         };
-        let heeds_pauses = !plan.request.details.terms.ignore_pause;
+        let heeds_pauses = !plan.request.requester.terms.ignore_pause;
         for key in plan.keys() {
             keep(leases, self.events)?;
             if heeds_pauses {
@@ -118,14 +118,16 @@ impl Acquisition<'_> {
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
     fn check_newer_builds(&self, options: &RequestOptions) -> Result<(), Stop> {
-        let Some(own) = options.details.build().filter(|_| options.key < self.plan.request.key) else { return Ok(()) };
+        let Some(own) = options.requester.build().filter(|_| options.key < self.plan.request.key) else {
+            return Ok(());
+        };
         let Some(record) = self.read(&options.key)? else { return Ok(()) };
-        let terms = &options.details.terms;
+        let terms = &options.requester.terms;
         // A pause of either key keeps a waiter out.
         let main = if terms.ignore_pause { self.read(&self.plan.request.key)? } else { None };
         let is_rival =
             |waiter: &&Waiter| main.iter().chain([&record]).all(|record| record.may_supersede(waiter.terms(), terms));
-        let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.details().build());
+        let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.build());
         let newer = builds.filter(|other| other.main == own.main && other.number > own.number);
         match newer.map(|other| other.number).max() {
             Some(number) => Err(self.skip(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.request)),
@@ -135,9 +137,9 @@ impl Acquisition<'_> {
 
     /// Gives up if this run has `--replace`, and has `lost` a lease to a later one. A new request would replace that one in turn.
     fn check_replacement(&self, lost: &Lease) -> Result<(), Stop> {
-        if self.plan.request.details.terms.replace
+        if self.plan.request.requester.terms.replace
             && let Some(record) = self.read(lost.key())?
-            && let Some(by) = record.unlocked_by(lost.id()).filter(|by| by.details().terms.replace)
+            && let Some(by) = record.unlocked_by(lost.id()).filter(|by| by.terms.replace)
         {
             return Err(self.skip(&Obstacle::Removed(Box::new(by.clone())), &self.plan.request));
         }
@@ -165,14 +167,14 @@ impl Acquisition<'_> {
         }
         // A run does not wait for the key of an enclosing run, and is not shown as its holder.
         let is_next = |next: &&Key| *next > key && self.enclosing.lease(store.identity(), next).is_none();
-        options.details.next_key = plan.keys().into_iter().find(is_next).cloned();
-        let is_job = *key == plan.request.key && (plan.once_per.is_some() || options.details.is_scheduled);
+        options.requester.next_key = plan.keys().into_iter().find(is_next).cloned();
+        let is_job = *key == plan.request.key && (plan.once_per.is_some() || options.requester.is_scheduled);
         let joining = if is_job { Joining::Never } else { Joining::Enter };
         let request = self.requests().request(&options)?;
         let claim = Claim::new(Arc::clone(store), key.clone(), request.clone(), joining);
         let start_wait = |taken: &[TakenKey], level| {
             let taken = TakenKey::find(taken, key);
-            if options.details.terms.nested {
+            if options.requester.terms.nested {
                 return turn::start_wait(store, &taken, &request);
             }
             let progress =

@@ -14,7 +14,7 @@ use crate::config::settings::Settings;
 use crate::connect::retry;
 use crate::exit::{Code, ExitError};
 use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
-use crate::model::{AcquireRequest, AcquireResult, Key, Request, Terms};
+use crate::model::{AcquireRequest, AcquireResult, Key, Terms};
 use crate::store::{Store, StoreError};
 
 /// Returns the build number of a run that takes a further key after its main key.
@@ -22,7 +22,7 @@ pub(super) fn tentative_number(plan: &RunOptions) -> Option<u64> {
     if plan.also.iter().all(|further| *further <= plan.request.key) {
         return None;
     }
-    plan.request.details.terms.sequence
+    plan.request.requester.terms.sequence
 }
 
 /// Sets the minimum hold time of all keys but the last one, whose request has set it. Returns a key that is lost.
@@ -55,7 +55,7 @@ pub(super) fn build_number(
     }
     // With `--slots`, a newer build may have started beside this one.
     let record = retry(settings, store, || store.inspect_head(key))?;
-    let newer = record.and_then(|record| record.obstacle(&Request::of(&entry)));
+    let newer = record.and_then(|record| record.obstacle(&entry));
     match newer.and_then(|newer| obstacle::skip(&newer, &plan.request)) {
         Some(skip) => Err(skip.into()),
         None => Err(report_loss(key, report)),
@@ -73,7 +73,7 @@ pub(super) fn report_loss(key: &Key, report: &mut RunReport) -> Stop {
 /// Returns the request for a re-entry with these terms in place of those of the run.
 fn entry(plan: &RunOptions, terms: Terms, store: &dyn Store, lease: &Lease) -> Result<AcquireRequest, ExitError> {
     let mut options = plan.request.clone();
-    options.details.terms = terms;
+    options.requester.terms = terms;
     let request = acquire::new_request(&options, store)?;
     Ok(AcquireRequest { lease: lease.id(), max_reentry: u32::MAX, if_fence: None, attended: true, ..request })
 }

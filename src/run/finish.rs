@@ -13,7 +13,7 @@ use crate::config::RunOptions;
 use crate::events::event::Status;
 use crate::exit::{Code, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::model::{CommandExit, ExitDetails, Key};
+use crate::model::{CommandExit, Key};
 use crate::os::{forced_exit, sys};
 use crate::view::messages;
 
@@ -88,8 +88,7 @@ impl Run<'_> {
 
     fn plan_overlap(&mut self) -> Option<Overlap> {
         let on_release = self.plan.overlap.take()?;
-        let details = ExitDetails { has_run_on: true, ..ExitDetails::default() };
-        let mut success = CommandExit { exit: Some(0), ..CommandExit::default() }.with_details(details);
+        let mut success = CommandExit { exit: Some(0), has_run_on: true, ..CommandExit::default() };
         if let Some(job) = &self.plan.job {
             success = job.mark(success);
         }
@@ -103,8 +102,7 @@ impl Run<'_> {
 fn command_exit(plan: &RunOptions, outcome: &Outcome, fault: Option<Code>, stopped: bool) -> Option<CommandExit> {
     if !outcome.started {
         let (code, _) = start_error::explain(&plan.program.name, Errno::from_raw(outcome.failed?));
-        let exit = CommandExit { exit: Some(code.number().into()), ..CommandExit::default() };
-        return Some(exit.with_details(ExitDetails { is_not_started: true, ..ExitDetails::default() }));
+        return Some(CommandExit { exit: Some(code.number().into()), is_not_started: true, ..CommandExit::default() });
     }
     let cut_off = fault.or(outcome.verdict.as_ref().map(stop_code)).map(|code| code.number().into());
     let (exit, signal) = report::exit_and_signal(outcome.status);

@@ -16,7 +16,7 @@ use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Finding, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, Writes,
     programs,
 };
-use crate::model::{CommandExit, ExitDetails, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
+use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
 use crate::store::{Inspected, Store, StoreError};
 
 /// How long a run may take to take back an attempt whose command does not start.
@@ -67,14 +67,14 @@ impl Job {
         let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, retry_after, .. } = options;
         let on_busy = match plan.request.limits.wait {
             Some(Duration::ZERO) => OnBusy::GiveUp,
-            _ if plan.request.details.terms.replace => OnBusy::Replace,
+            _ if plan.request.requester.terms.replace => OnBusy::Replace,
             _ => OnBusy::Wait,
         };
         // If its first check fails, a scheduled run does not know its time.
-        let replacement = if plan.request.details.is_scheduled { Replacement::Nothing } else { Replacement::All };
+        let replacement = if plan.request.requester.is_scheduled { Replacement::Nothing } else { Replacement::All };
         let line = Line {
             rule,
-            info: plan.request.info(),
+            info: plan.request.requester.clone(),
             on_busy,
             is_catch_up,
             is_watched: is_dry_run || io::stderr().is_terminal(),
@@ -279,8 +279,7 @@ impl Job {
     /// Marks the exit of the command as one on which later runs depend.
     pub(super) fn mark(&self, mut exit: CommandExit) -> CommandExit {
         exit.once_per = true;
-        let details = ExitDetails { occurrence: self.occurrence, ..exit.details() };
-        exit.with_details(details)
+        CommandExit { scheduled: self.occurrence.map(Into::into), ..exit }
     }
 
     const fn messages(&self) -> JobMessages<'_> {

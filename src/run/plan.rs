@@ -62,7 +62,7 @@ impl Plan {
     ) -> Result<Self, ExitError> {
         let paths = args.command.last().and_then(|script| checksum_with_paths(&script.to_string_lossy()));
         let mut plan = Self::resolve(args, None, settings, report)?;
-        plan.options.request.details.paths = paths;
+        plan.options.request.requester.paths = paths;
         plan.catch_up.iter_mut().for_each(|catch_up| catch_up.may_differ = true);
         if let Some(job) = &mut plan.job {
             job.line.emptied_file = None;
@@ -74,7 +74,7 @@ impl Plan {
     /// Turns the run of a job that has succeeded into a plain run.
     pub(super) fn leave_schedule(&mut self) {
         self.variables.extend(self.job.take().iter().flat_map(Job::environment));
-        self.options.request.details.is_scheduled = false;
+        self.options.request.requester.is_scheduled = false;
     }
 
     /// Resolves the arguments. Looks for lints only if it gets the `global` options.
@@ -109,7 +109,7 @@ impl Plan {
         let lints = global.map(|global| config::lints::of_run(&args, rule.as_ref(), global, &settings));
         let mut options = RunOptions::from_args(args, &settings)?;
         let lints = lints::show(lints.unwrap_or_default(), is_dry_run);
-        options.request.details.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
+        options.request.requester.is_scheduled = matches!(rule, Some(Rule::Scheduled(_))) || catch_up.is_some();
         if replace {
             replace::demand(&mut options.request)?;
         }
@@ -191,7 +191,7 @@ impl Plan {
             }
         }
         if let Some(lease) = self.enclosing.named() {
-            let (keys, terms) = (self.keys(), &self.options.request.details.terms);
+            let (keys, terms) = (self.keys(), &self.options.request.requester.terms);
             if let Some(key) = retry(&self.settings, store, || own_script::key_of(store, &keys, lease, terms))? {
                 self.join_script(store, &key, lease)?;
             }

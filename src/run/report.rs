@@ -113,7 +113,7 @@ fn unwritable(file: &Path, error: &io::Error) -> ExitError {
 impl RunReport {
     /// Records the owner of the leases, and the keys of `--also`.
     pub(super) fn set_plan(&mut self, plan: &RunOptions) {
-        self.info = Some(plan.request.info());
+        self.info = Some(plan.request.requester.clone());
         self.also = plan.also.iter().map(|key| FurtherKey { key: key.clone(), lease: None, fence: None }).collect();
     }
 

@@ -19,25 +19,25 @@ impl Requests<'_> {
     pub(super) fn options_for(&self, key: &Key) -> RequestOptions {
         let main = &self.plan.request.key;
         let mut options = RequestOptions { key: key.clone(), ..self.plan.request.clone() };
-        let details = &mut options.details;
+        let info = &mut options.requester;
         if let Some(lease) = self.enclosing.lease(self.store.identity(), key) {
             // The enclosing run has entered for the owner.
-            details.terms.owner = None;
-            details.terms.nested = true;
-            details.terms.inside = self.enclosing.levels(lease);
+            info.terms.owner = None;
+            info.terms.nested = true;
+            info.terms.inside = self.enclosing.levels(lease);
             options.is_in_script = self.enclosing.is_of_script(lease);
         }
         if key == main && confirm::tentative_number(self.plan).is_some() {
-            details.terms.tentative = true;
+            info.terms.tentative = true;
         }
         if self.plan.also.contains(key) {
             // The run is no attempt of this key's job, and its build number does not count here: others may use the key, too.
-            details.is_resource = true;
-            if details.is_scheduled {
-                details.is_scheduled = false;
-                details.job_of = Some(main.clone());
+            info.is_resource = true;
+            if info.is_scheduled {
+                info.is_scheduled = false;
+                info.job_of = Some(main.clone());
             }
-            details.build_of = details.terms.sequence.take().map(|number| (main.clone(), number));
+            info.build_of = info.terms.sequence.take().map(|number| (main.clone(), number));
         }
         options
     }

@@ -27,7 +27,6 @@ pub(super) fn are_waiting(store: &dyn Store, job: &Job, jobs: &Jobs) -> Result<b
 }
 
 fn is_of_crontab(run: &RefusedRun, refused_at: &Key, jobs: &Jobs) -> bool {
-    let details = run.info.details();
-    let key = if details.is_scheduled { Some(refused_at) } else { details.job_of.as_ref() };
+    let key = if run.info.is_scheduled { Some(refused_at) } else { run.info.job_of.as_ref() };
     jobs.all.iter().any(|job| Some(&job.key) == key)
 }

@@ -262,10 +262,10 @@ impl<'a> Reader<'a> {
         let report = run.report.clone();
         self.lints.check_retries(entry, &rule, retry_after);
         let mut resolved = RunOptions::from_args(run, &settings).map_err(words)?;
-        resolved.request.details.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
+        resolved.request.requester.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
         let line = Line {
             rule,
-            info: resolved.request.info(),
+            info: resolved.request.requester.clone(),
             on_busy: OnBusy::GiveUp,
             is_catch_up: false,
             is_watched: false,

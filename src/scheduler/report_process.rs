@@ -17,8 +17,8 @@ use crate::exit::{Code, ExitError};
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{Headcount, HostGroup, Sent, Shortage};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Details, Holder, HostReport, JobNote, Key, LeaseId, Mode, OwnerInfo,
-    Record, Renewed, Timestamp, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Holder, HostReport, JobNote, Key, LeaseId, Mode, OwnerInfo, Record,
+    Renewed, Timestamp, WaitMode,
 };
 use crate::run::lease::acquire::{hidden_request, new_id};
 use crate::store::{Store, StoreError};
@@ -94,9 +94,7 @@ impl Reporting<'_> {
         let (record, _) = self.read(key.clone())?;
         let had_entry = self.entries(&record).next().is_some();
         let mut lease = None;
-        if let Some(same) =
-            self.entries(&record).find(|entry| entry.info.details().host_report.as_ref() == Some(report))
-        {
+        if let Some(same) = self.entries(&record).find(|entry| entry.info.host_report.as_deref() == Some(report)) {
             let renewed = self.retry(|| self.store.renew(&key, same.lease, HostReport::TTL, REQUEST_TIMEOUT))?;
             lease = matches!(renewed, Renewed::Until(_)).then_some(same.lease);
         }
@@ -111,15 +109,14 @@ impl Reporting<'_> {
 
     fn entries<'r>(&self, record: &'r Record) -> impl Iterator<Item = &'r Holder> {
         let is_own = |info: &OwnerInfo| {
-            info.pid == self.pid && info.details().host_report.is_some_and(|report| report.since == self.task.since)
+            info.pid == self.pid && info.host_report.as_ref().is_some_and(|report| report.since == self.task.since)
         };
         record.holders.iter().filter(move |holder| is_own(&holder.info))
     }
 
     fn add_entry(&self, key: &Key, report: &HostReport) -> Result<LeaseId, ExitError> {
         let request = hidden_request(new_id()?, HostReport::TTL, WaitMode::None);
-        let details = Details { host_report: Some(report.clone()), ..request.info.details() };
-        let info = OwnerInfo { pid: self.pid, ..request.info }.with_details(&details);
+        let info = OwnerInfo { pid: self.pid, host_report: Some(Box::new(report.clone())), ..request.info };
         let request = AcquireRequest { mode: Mode::Shared, info, ..request };
         match self.retry(|| self.store.acquire(key, &request, REQUEST_TIMEOUT))? {
             AcquireResult::Granted(_) => Ok(request.lease),

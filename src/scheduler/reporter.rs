@@ -85,6 +85,7 @@ impl Reporter {
             checksum: line.checksum,
             is_broken,
             is_ending,
+            unknown: serde_json::Map::new(),
         });
         let now = host_time();
         // A clock that is set back must not delay the report.

@@ -100,7 +100,7 @@ fn attempt_json(attempt: &LastAttempt) -> Value {
 
 /// Marks an object whose exit code 0 only means that the command has run on.
 pub(crate) fn add_ran_on(object: &mut Value, ending: Option<&CommandExit>) {
-    if ending.is_some_and(|ending| ending.details().has_run_on) {
+    if ending.is_some_and(|ending| ending.has_run_on) {
         object["ran_on"] = true.into();
     }
 }
@@ -127,7 +127,7 @@ pub(crate) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     if let Some(pattern) = &hold.pause {
         add(&mut object, &json!({ "pause": pattern }));
     }
-    if hold.info.details().is_unfinished_pause {
+    if hold.info.is_unfinished_pause {
         object["unfinished"] = true.into();
     }
     object
@@ -176,7 +176,7 @@ pub(crate) fn event_json(event: &Event) -> Value {
 pub(crate) fn info(info: &OwnerInfo) -> Value {
     let mut object =
         json!({ "host": info.host, "pid": info.pid, "user": info.user, "program": info.program, "note": info.note });
-    let Terms { sequence, owner, first, ignore_pause, replace, .. } = info.details().terms;
+    let Terms { sequence, owner, first, ignore_pause, replace, .. } = info.terms.clone();
     let terms = [
         ("sequence", sequence.map(Value::from)),
         ("owner", owner.map(Value::from)),
@@ -211,7 +211,7 @@ pub(crate) fn pause_json(pause: &Holder) -> Value {
     let mut object = operator(&pause.info);
     let (since, until) = (time(pause.granted_at), pause.hold_until.map(time));
     add(&mut object, &json!({ "keys": pause.pause, "since": since, "until": until }));
-    if pause.info.details().is_unfinished_pause {
+    if pause.info.is_unfinished_pause {
         object["unfinished"] = true.into();
     }
     object

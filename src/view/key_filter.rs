@@ -202,9 +202,9 @@ impl KeyFilter {
             let lacks = |record: &Record| record.hold(pause.lease).is_none() && !record.was_resumed(pause.lease);
             for record in new.iter_mut().filter(|record| matches(pattern, &record.key) && lacks(record)) {
                 // A key without a record is paused as soon as the list says so. Only the pattern itself may be unfinished.
-                let is_unfinished = pause.info.details().is_unfinished_pause && record.key.is_pattern();
+                let is_unfinished = pause.info.is_unfinished_pause && record.key.is_pattern();
                 let mut pause = pause.clone();
-                pause.info = pause.info.of_unfinished_pause(is_unfinished);
+                pause.info.is_unfinished_pause = is_unfinished;
                 record.holders.push(pause);
             }
         }

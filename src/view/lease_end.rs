@@ -30,7 +30,7 @@ impl LeaseEnd {
         };
         match (ending.exit, ending.signal) {
             (Some(0), _) if ending.stopped => Self::Stopped,
-            (Some(0), _) if ending.details().has_run_on => Self::RanOn,
+            (Some(0), _) if ending.has_run_on => Self::RanOn,
             _ if ending.is_success() => Self::Succeeded,
             (Some(code), _) => Self::Exited(code),
             (None, Some(number)) => Self::Signalled(number),

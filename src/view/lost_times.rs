@@ -22,8 +22,7 @@ pub(crate) enum Concern {
 
 impl Concern {
     pub(super) fn of(record: &Record) -> Option<Self> {
-        let is_of_job =
-            |run: &RefusedRun| run.skip_reason() == SkipReason::Paused && run.info.details().job_of.is_some();
+        let is_of_job = |run: &RefusedRun| run.skip_reason() == SkipReason::Paused && run.info.job_of.is_some();
         if record.refused_runs().iter().any(is_of_job) {
             return Some(Self::Resource);
         }
@@ -75,7 +74,7 @@ fn start_of_pause(record: &Record, resumed: &BTreeMap<Key, Concern>) -> Option<T
         return Some(Timestamp::from_micros(end.fence.0));
     }
     // The record shows the pause of a key of `--also` only by the runs that it has refused.
-    let is_resumed = |run: &&RefusedRun| run.info.details().busy_key.is_some_and(|key| resumed.contains_key(&key));
+    let is_resumed = |run: &&RefusedRun| run.info.busy_key.as_ref().is_some_and(|key| resumed.contains_key(key));
     let refused = record.refused_runs().iter().filter(|run| run.skip_reason() == SkipReason::Paused);
     let last = refused.filter(is_resumed).map(|run| run.at).max()?;
     JobState::of(record, last).due().filter(|due| *due <= last)

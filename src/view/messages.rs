@@ -114,7 +114,7 @@ pub(crate) fn any_of(keys: &[Key]) -> String {
 
 /// Returns the terms of a request, say `owner pr-7, build 12, first`. Returns `None` if it has none.
 fn terms(info: &OwnerInfo) -> Option<String> {
-    let Terms { sequence, owner, first, ignore_pause, .. } = info.details().terms;
+    let Terms { sequence, owner, first, ignore_pause, .. } = info.terms.clone();
     let parts = [
         owner.map(|owner| format!("owner {owner}")),
         sequence.map(|number| format!("build {number}")),
@@ -136,7 +136,7 @@ pub(crate) fn note(info: &OwnerInfo) -> Option<String> {
 /// Returns the state of a holder in a table, say `exclusive` or `cooling`.
 pub(crate) fn hold_state(hold: &Holder) -> String {
     match (hold.is_cooling(), hold.revoked) {
-        _ if hold.info.details().is_unfinished_pause => "partly paused".into(),
+        _ if hold.info.is_unfinished_pause => "partly paused".into(),
         _ if hold.pause.is_some() => "paused".into(),
         (true, _) => "cooling".into(),
         (_, true) => "revoked".into(),
@@ -242,7 +242,7 @@ pub(crate) fn refusal(run: &RefusedRun) -> String {
         // Only a newer version of dlock may store these.
         other @ (SkipReason::Timeout | SkipReason::Other(_)) => other.name().into(),
     };
-    let further = run.info.details().busy_key.map(|key| format!(", at the key '{key}'"));
+    let further = run.info.busy_key.as_ref().map(|key| format!(", at the key '{key}'"));
     format!("skipped: {why}{}", further.unwrap_or_default())
 }
 

@@ -22,7 +22,7 @@ impl WaitingHolders {
         let mut others = BTreeMap::new();
         let mut awaited_key = |run: &OwnerInfo| {
             let is_run = |info: &OwnerInfo| (&info.host, info.pid, &info.process) == (&run.host, run.pid, &run.process);
-            let mut key = run.details().next_key?;
+            let mut key = run.next_key.clone()?;
             loop {
                 let record: &Record = match (known.get(&key), others.entry(key.clone())) {
                     (Some(record), _) => record,
@@ -34,7 +34,7 @@ impl WaitingHolders {
                 }
                 let holder = record.holders.iter().find(|holder| is_run(&holder.info))?;
                 // A run takes its keys in order. So even a damaged record leads to no endless loop.
-                key = holder.info.details().next_key.filter(|next| *next > key)?;
+                key = holder.info.next_key.clone().filter(|next| *next > key)?;
             }
         };
         let holders = known.values().flat_map(|record| &record.holders).filter(|holder| !holder.is_cooling());

@@ -10,9 +10,7 @@ use super::requester::Requester;
 use super::{Answer, Goal, TakenKey, TryResult};
 use crate::codes::{log_info, log_warn};
 use crate::holder::{Lease, new_lease_id};
-use crate::model::{
-    AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Mode, Obstacle, Record, Refusal, Request, Terms,
-};
+use crate::model::{AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Mode, Obstacle, Record, Refusal, Terms};
 use crate::os::clock::{self, BootInstant};
 use crate::store::retry::backoff_time;
 use crate::store::{ErrorKind, Store, StoreError, WaitFor};
@@ -90,7 +88,7 @@ pub(super) fn new_id() -> Result<LeaseId, StoreError> {
 impl Claim {
     pub(crate) fn new(store: Arc<dyn Store>, key: Key, request: AcquireRequest, joining: Joining) -> Self {
         Self {
-            terms: request.terms(),
+            terms: request.terms().clone(),
             requester: Requester::new(store, key, request.clone()),
             wanted: request,
             joining,
@@ -201,7 +199,7 @@ impl Claim {
     fn await_turn(&mut self, record: &Record) -> Result<TryResult, StoreError> {
         let entry = AcquireRequest { level: new_id()?, ..self.wanted.clone() };
         Ok(match (record.dry_run(&entry), record.hold(entry.lease)) {
-            (Decision::Busy(..), Some(holder)) if holder.is_shared_around(&Request::of(&entry)) => {
+            (Decision::Busy(..), Some(holder)) if holder.is_shared_around(&entry) => {
                 TryResult::Done(Answer::Refused(record.key.clone(), Refusal::Narrower(Mode::Shared)))
             }
             (Decision::Busy(..), Some(holder)) => self.wait_for(holder.clone()),
@@ -225,7 +223,7 @@ impl Claim {
             }
             return self.start_again();
         };
-        match record.obstacle(&Request::of(&AcquireRequest { lease, ..self.wanted.clone() })) {
+        match record.obstacle(&AcquireRequest { lease, ..self.wanted.clone() }) {
             Some(obstacle) => Ok(self.obstructed(obstacle)),
             None => self.join(Box::new(holder.clone())),
         }
@@ -239,7 +237,7 @@ impl Claim {
             Joining::Keep if !holder.has_keeper() => self.obstructed(Obstacle::Owned(holder)),
             // The end of the other process would end the lease for both.
             Joining::Keep | Joining::Renew { .. } if (self.is_foreign)(&holder) => self.wait_for(*holder),
-            Joining::Enter if holder.rivals(&Request::of(&entry)).next().is_some() => self.wait_for(*holder),
+            Joining::Enter if holder.rivals(&entry).next().is_some() => self.wait_for(*holder),
             Joining::Enter => self.turn_to(Phase::Enter(holder), entry),
             // A short re-entry checks the mode, the fence and the build number, and extends the minimum hold time.
             Joining::Keep | Joining::Renew { .. } => {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::claim::{Claim, Joining, new_id};
 use super::pool_watch::{MAX_PAUSE, PoolWatch, Reopen};
 use super::{Answer, Goal, TakenKey, TryResult, WaitLimit};
-use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Request, Terms, WaitMode};
+use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Terms, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::store::{Store, StoreError};
 
@@ -43,7 +43,7 @@ impl PoolClaim {
     ) -> Self {
         let new_lease = requests.iter().map(|(_, request)| request).find(|request| !is_entry(request));
         Self {
-            terms: new_lease.map_or_default(AcquireRequest::terms),
+            terms: new_lease.map_or_default(|request| request.terms().clone()),
             watch: PoolWatch::new(store, reopen, requests.iter().map(|(key, _)| key.clone()).collect()),
             requests: requests.into_iter().collect(),
             until: limit.until,
@@ -101,13 +101,13 @@ fn is_entry(request: &AcquireRequest) -> bool {
 /// Returns whether the lease of an enclosing run admits a request. A lost lease does: the request reports the loss.
 fn may_enter(record: &Record, request: &AcquireRequest) -> bool {
     let Some(holder) = record.hold(request.lease) else { return true };
-    holder.mode.contains(request.mode) && holder.depth_of(&request.terms()) <= request.max_reentry as usize
+    holder.mode.contains(request.mode) && holder.depth_of(request.terms()) <= request.max_reentry as usize
 }
 
 /// Returns whether it is the turn of another run inside the lease of an enclosing run.
 fn must_wait(record: &Record, request: &AcquireRequest) -> bool {
     let is_busy = matches!(record.dry_run(request), Decision::Busy(..));
-    is_busy && record.hold(request.lease).is_some_and(|holder| !holder.is_shared_around(&Request::of(request)))
+    is_busy && record.hold(request.lease).is_some_and(|holder| !holder.is_shared_around(request))
 }
 
 impl Goal for PoolClaim {

@@ -115,7 +115,7 @@ impl Log {
         }
         let record = &store.record;
         let started = record.starts.as_ref().map(|starts| starts.time);
-        let success = record.scheduled_success.as_ref().and_then(|end| end.ending.as_ref()?.details().occurrence);
+        let success = record.scheduled_success.as_ref().and_then(|end| end.occurrence());
         let succeeded = success.map(|occurrence| occurrence.time);
         self.contacts.push(Contact { at: store.now, stint, is_look, asks: false, is_stray, time, started, succeeded });
     }

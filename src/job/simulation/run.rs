@@ -8,8 +8,8 @@ use crate::job::{
     Calendar, Cause, Check, Clocks, Finding, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict,
 };
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Details, ExitDetails, Fence, HostTime, JobNote, Key, LeaseId,
-    Limits, Mode, Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Fence, HostTime, JobNote, Key, LeaseId, Limits, Mode,
+    Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
 };
 
 /// A store with the record of one job.
@@ -176,10 +176,10 @@ impl Store {
 
 /// Returns the line `dlock run -n --schedule` on a `host`.
 pub(super) fn line(host: String, calendar: &Calendar, limits: Limits) -> Line {
-    let info = OwnerInfo { host, ..OwnerInfo::default() };
+    let info = OwnerInfo { host, is_scheduled: true, ..OwnerInfo::default() };
     Line {
         rule: Rule::Scheduled(Box::new(Timetable { calendar: calendar.clone(), limits })),
-        info: info.with_details(&Details { is_scheduled: true, ..Details::default() }),
+        info,
         on_busy: OnBusy::GiveUp,
         is_catch_up: false,
         is_watched: false,
@@ -193,8 +193,7 @@ pub(super) fn line(host: String, calendar: &Calendar, limits: Limits) -> Line {
 
 /// Returns the end of a command that has run for this `occurrence`.
 pub(super) fn exit(code: i32, occurrence: Occurrence) -> CommandExit {
-    let exit = CommandExit { exit: Some(code), once_per: true, ..CommandExit::default() };
-    exit.with_details(ExitDetails { occurrence: Some(occurrence), ..ExitDetails::default() })
+    CommandExit { exit: Some(code), once_per: true, scheduled: Some(occurrence.into()), ..CommandExit::default() }
 }
 
 fn request(lease: LeaseId, info: &OwnerInfo, ttl: Duration) -> AcquireRequest {

@@ -38,7 +38,7 @@ impl Outlook {
         match self {
             Self::Free(key) if plan.pool.is_some() => format!("would start, with '{key}'"),
             Self::Free(_) => "would start".into(),
-            Self::Taken(why) if request.details.terms.replace => {
+            Self::Taken(why) if request.requester.terms.replace => {
                 format!("would wait, and stop the holders that it may replace: {why}")
             }
             Self::Taken(why) if waits => format!("would wait: {why}"),
@@ -49,7 +49,7 @@ impl Outlook {
 
 /// Returns the best outlook among the keys of a pool, and otherwise the worst.
 pub(super) fn outlook(plan: &Plan, store: &dyn Store, records: &[Record]) -> Result<Outlook, ExitError> {
-    let terms = &plan.options.request.details.terms;
+    let terms = &plan.options.request.requester.terms;
     // A pool offers no other key to an owner that has lost its lease.
     if plan.enclosing_leases(store).is_empty()
         && !records.iter().any(|record| record.is_held_for(terms))
@@ -79,7 +79,7 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
         Decision::Granted(..) => Outlook::Free(record.key.clone()),
         Decision::Queued(_) => unreachable!("the request does not wait"),
         Decision::Busy(mut holders, waiting) => {
-            holders.retain(|holder| holder.pause.is_none() || !options.details.terms.ignore_pause);
+            holders.retain(|holder| holder.pause.is_none() || !options.requester.terms.ignore_pause);
             let taken = TakenKey { holders, ..TakenKey::of(record, store.now()) };
             let description = messages::taken(&record.key, &taken.holders, waiting, taken.now);
             match (Turn::find(&record.key, &taken.holders, &request), OwnScript::of_run(&taken, &options)) {

@@ -18,7 +18,7 @@ use crate::view::messages;
 
 /// Checks that the store supports the mode and the terms of the request.
 pub(crate) fn check_mode(options: &RequestOptions, store: &dyn Store) -> Result<(), ExitError> {
-    let terms = &options.details.terms;
+    let terms = &options.requester.terms;
     if !store.capabilities().allow(options.mode) {
         return Err(unsupported(store, &format!("the lock mode '{}'", options.mode)));
     }
@@ -79,12 +79,9 @@ pub(crate) fn plain_request(lease: LeaseId, ttl: Duration, wait_mode: WaitMode) 
 
 /// Returns [`plain_request`] for a hidden key. It ignores pauses, because an older version may have paused all keys.
 pub(crate) fn hidden_request(lease: LeaseId, ttl: Duration, wait_mode: WaitMode) -> AcquireRequest {
-    let request = plain_request(lease, ttl, wait_mode);
-    let terms = model::Terms { ignore_pause: true, ..model::Terms::default() };
-    AcquireRequest {
-        info: request.info.with_details(&model::Details { terms, ..model::Details::default() }),
-        ..request
-    }
+    let mut request = plain_request(lease, ttl, wait_mode);
+    request.info.terms.ignore_pause = true;
+    request
 }
 
 /// Returns a request for a new lease that no `dlock run` renews.
@@ -108,7 +105,7 @@ pub(crate) fn new_request(options: &RequestOptions, store: &dyn Store) -> Result
         min_hold: if min_hold.is_zero() { min_hold } else { at_least("'--min-hold'", min_hold, store) },
         max_reentry: 0,
         attended: false,
-        info: options.info(),
+        info: options.requester.clone(),
     })
 }
 
@@ -120,7 +117,7 @@ pub(crate) fn skip_busy(
     TakenKey { key, holders, waiting, now, .. }: &TakenKey,
     own_script: Option<OwnScript>,
 ) -> Skip {
-    let terms = &options.details.terms;
+    let terms = &options.requester.terms;
     let mut taken = messages::taken(key, holders, *waiting, *now);
     if terms.owner.is_some() && holders.iter().any(|hold| hold.pause.is_none() && hold.excludes(terms)) {
         taken.push_str(", and two runs of the same owner cannot hold it at once");
@@ -173,7 +170,7 @@ pub(crate) fn other_slots(mode: Mode, holders: &[Holder]) -> String {
 /// Returns why the store refuses the request.
 pub(crate) fn describe_refusal(options: &RequestOptions, refusal: Refusal) -> String {
     let key = &options.key;
-    let owner = options.details.terms.owner.as_deref();
+    let owner = options.requester.terms.owner.as_deref();
     let around = if options.is_in_script { "the script around this dlock" } else { "the enclosing dlock run" };
     match refusal {
         Refusal::Fence(fence) => {

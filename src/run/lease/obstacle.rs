@@ -13,7 +13,7 @@ pub(crate) fn skip(obstacle: &Obstacle, options: &RequestOptions) -> Option<Skip
     let key = &options.key;
     Some(match obstacle {
         Obstacle::Superseded(number, state) => {
-            let own = options.details.terms.sequence.unwrap_or_default();
+            let own = options.requester.terms.sequence.unwrap_or_default();
             let state = match state {
                 BuildState::Waits => "waits for it",
                 BuildState::Holds => "holds it",
@@ -22,7 +22,7 @@ pub(crate) fn skip(obstacle: &Obstacle, options: &RequestOptions) -> Option<Skip
             let message = format!("'{key}': build {own} is superseded by build {number}, which {state}");
             Skip::new(options, SkipReason::Superseded, None, MessageCode::Superseded, message)
         }
-        Obstacle::Removed(by) if by.details().terms.replace => {
+        Obstacle::Removed(by) if by.terms.replace => {
             let message = format!("'{key}': superseded by a later run with '--replace', started by {}", by.with_note());
             Skip::new(options, SkipReason::Superseded, Some(by), MessageCode::Superseded, message)
         }

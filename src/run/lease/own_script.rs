@@ -21,12 +21,9 @@ pub(crate) fn key_of(
     terms: &Terms,
 ) -> Result<Option<Key>, StoreError> {
     // The steps of an owner pass its id on to the daemons that they start, and a run of that owner enters as a step.
-    let is_open = |info: &OwnerInfo| {
-        let details = info.details();
-        match &details.terms.owner {
-            Some(owner) => details.has_keeper && terms.owner.as_ref() != Some(owner),
-            None => details.is_resource,
-        }
+    let is_open = |info: &OwnerInfo| match &info.terms.owner {
+        Some(owner) => info.has_keeper && terms.owner.as_ref() != Some(owner),
+        None => info.is_resource,
     };
     let short = lease.short();
     for key in keys {
@@ -59,10 +56,10 @@ pub(crate) struct OwnScript<'a> {
 impl<'a> OwnScript<'a> {
     /// Finds that lease among the holders that keep a run with these options out.
     pub(crate) fn of_run(taken: &'a TakenKey, options: &RequestOptions) -> Option<Self> {
-        let owner = options.details.terms.owner.as_deref();
+        let owner = options.requester.terms.owner.as_deref();
         // A run of the same owner only waits for another step, and a nested run for another nested run.
         let is_joined =
-            |holder: &Holder| options.details.terms.nested || owner.is_some_and(|owner| holder.belongs_to(owner));
+            |holder: &Holder| options.requester.terms.nested || owner.is_some_and(|owner| holder.belongs_to(owner));
         let mut own = Self::leases(taken).filter(|holder| !is_joined(holder));
         Some(Self { taken, holder: own.next()?, mode: options.mode, verb: Verb::Run })
     }

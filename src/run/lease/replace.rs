@@ -9,7 +9,7 @@ use crate::config::RequestOptions;
 use crate::exit::ExitError;
 use crate::holder::pauses;
 use crate::job;
-use crate::model::{Key, Obstacle, Record, Request, Timestamp};
+use crate::model::{Key, Obstacle, Record, Timestamp};
 use crate::store::Store;
 
 /// What a request may replace.
@@ -26,8 +26,8 @@ pub(crate) fn demand(options: &mut RequestOptions) -> Result<(), ExitError> {
     if options.limits.wait == Some(Duration::ZERO) {
         return Err(ExitError::usage("'--replace' has to wait until the holders have ended; leave out '-w 0'"));
     }
-    options.details.terms.replace = true;
-    options.details.terms.first = true;
+    options.requester.terms.replace = true;
+    options.requester.terms.first = true;
     Ok(())
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn restrict(
     preparation: &mut Preparation,
 ) -> Result<(), Stop> {
     let main = options.key.clone();
-    let terms = options.details.terms.clone();
+    let terms = options.requester.terms.clone();
     let request = acquire::new_request(options, &*preparation.store)?;
     let reach = move |store: &dyn Store| {
         let mut records = Vec::new();
@@ -52,8 +52,7 @@ pub(crate) fn restrict(
             records.extend(store.inspect_head(key)?);
         }
         let is_nested = records.iter().flat_map(|record| &record.holders).any(enclosing_run::surrounds_this_process);
-        let obstacle =
-            records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&Request::of(&request)));
+        let obstacle = records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&request));
         let is_superseded = keys.len() > 1 && matches!(obstacle, Some(Obstacle::Superseded(..)));
         if is_nested || is_superseded {
             return Ok(Replaceable::Nothing);
@@ -69,16 +68,16 @@ pub(crate) fn restrict(
         Ok(Replaceable::Holders(time.map(|time| job::spares_since_at_further_key(&records, &main, time))))
     };
     match preparation.read(reach)? {
-        Some(Replaceable::Holders(since)) => options.details.terms.spares_since = since,
+        Some(Replaceable::Holders(since)) => options.requester.terms.spares_since = since,
         Some(Replaceable::Nothing) => withdraw(options),
-        Some(Replaceable::Waiters) | None => options.details.terms.spares_since = Some(Timestamp::default()),
+        Some(Replaceable::Waiters) | None => options.requester.terms.spares_since = Some(Timestamp::default()),
     }
     Ok(())
 }
 
 /// Turns `--replace` into `--first`, so that the request neither stops a holder nor supersedes a waiter.
 pub(crate) fn withdraw(options: &mut RequestOptions) {
-    options.details.terms.replace = false;
+    options.requester.terms.replace = false;
 }
 
 /// Returns whether a run that takes these keys in their order would meet a pause only after it has stopped a holder.

@@ -57,7 +57,7 @@ impl Skip {
     pub(crate) fn trace_at(&mut self, main: &RequestOptions) {
         let Some(further) = self.traces.first().filter(|trace| trace.key != main.key) else { return };
         let mut options = main.clone();
-        options.details.busy_key = Some(further.key.clone());
+        options.requester.busy_key = Some(further.key.clone());
         let trace = Trace::new(&options, &self.reason, further.run.by.as_ref());
         self.traces.insert(0, Trace { end: further.end, ..trace });
     }
@@ -85,7 +85,7 @@ impl Skip {
 
 impl Trace {
     pub(crate) fn new(options: &RequestOptions, reason: &SkipReason, by: Option<&OwnerInfo>) -> Self {
-        let run = RefusedRun::new(reason.name(), &options.info(), by);
+        let run = RefusedRun::new(reason.name(), &options.requester, by);
         Self { key: options.key.clone(), run, end: time_limit::end() }
     }
 

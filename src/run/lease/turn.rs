@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use crate::codes::{log_info, log_warn};
 use crate::holder::WaitProgress;
 use crate::holder::wait::TakenKey;
-use crate::model::{AcquireRequest, Holder, Key, LeaseId, Mode, Request};
+use crate::model::{AcquireRequest, Holder, Key, LeaseId, Mode};
 use crate::os::enclosing_runs::enclosing_runs;
 use crate::os::signal;
 use crate::store::Store;
@@ -42,7 +42,6 @@ impl Turn {
 
     /// Returns the turn that keeps a request out of the lease of `holder`.
     fn inside(key: &Key, holder: &Holder, request: &AcquireRequest) -> Option<Self> {
-        let request = Request::of(request);
         let info = holder.rivals(&request).next()?.run.as_ref().map(|run| &run.info);
         let mut description = format!("'{key}' is in use by another run inside the same lease");
         let mut is_endless = false;
@@ -93,7 +92,7 @@ pub(crate) fn add_notice(
     taken: &TakenKey,
     request: &AcquireRequest,
 ) -> Box<dyn WaitProgress> {
-    let Some(owner) = request.terms().owner else { return progress };
+    let Some(owner) = &request.terms().owner else { return progress };
     match taken.holders.iter().find(|holder| holder.belongs_to(&owner)) {
         Some(holder) => announce_later(progress, store, &taken.key, holder.lease, request),
         None => progress,

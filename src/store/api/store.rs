@@ -58,7 +58,7 @@ pub trait Store: Send + Sync {
             (AcquireResult::Granted(_), Mode::Slots(_)) => Ok(read()?.explain(request, result)),
             (AcquireResult::Refused(Refusal::Lost), _) => match read()?.explain(request, result) {
                 // The obstacle was gone when the record was read, so the caller has to ask again.
-                Decision::Refused(_) if request.level == request.lease && request.info.has_terms() => {
+                Decision::Refused(_) if request.level == request.lease && !request.terms().is_empty() => {
                     let message =
                         format!("{}: it refuses the request, but its record shows no reason", self.describe());
                     Err(StoreError::new(ErrorKind::Unreachable, message))

@@ -80,7 +80,7 @@ fn last_run(run: &HoldHistory, lacks_success: bool) -> Option<String> {
     let short = outcome.split(" by ").next()?.split(',').next()?.trim_end_matches(" at once");
     let how = match Activity::of(run) {
         // This was no success of the job, and may be what has kept it out.
-        Activity::Succeeded if lacks_success && !run.info()?.details().is_scheduled => return None,
+        Activity::Succeeded if lacks_success && !run.info()?.is_scheduled => return None,
         Activity::Succeeded if lacks_success => "last ok",
         Activity::Succeeded => "ok",
         Activity::Running => "running",

@@ -161,7 +161,7 @@ fn execute_for_job(
         }
         SharedStep::ScheduledRun(ending) => {
             let mut request = AcquireRequest { min_hold: Duration::from_secs(1), ..one_of_the_past(2_000 + number) };
-            request.info.unknown.insert("scheduled".into(), true.into());
+            request.info.is_scheduled = true;
             let answer = store.acquire(&key, &request, WITHIN).expect("it answers");
             prop_assert_eq!(tickets.in_result(record.acquire(&now, &request)), tickets.in_result(answer));
             if let Some(ending) = ending.map(|index| index.get(&endings()).clone()) {

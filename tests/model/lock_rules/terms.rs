@@ -48,7 +48,7 @@ pub(super) fn around(level: &Level) -> Vec<LevelId> {
 
 impl Terms {
     pub(crate) fn of(info: &OwnerInfo) -> Self {
-        let terms = info.unknown.get("terms").unwrap_or(&Value::Null);
+        let terms = json!(info.terms);
         Self {
             sequence: terms["sequence"].as_str().map(|digits| digits.parse().expect("a number")),
             tentative: terms["tentative"] == true,
@@ -57,7 +57,7 @@ impl Terms {
             first: terms["first"] == true,
             ignore_pause: terms["ignore_pause"] == true,
             replace: terms["replace"] == true,
-            keeper: info.unknown.contains_key("keeper"),
+            keeper: info.has_keeper,
             inside: (terms["nested"] == true)
                 .then(|| serde_json::from_value(terms["inside"].clone()).unwrap_or_default()),
         }
@@ -76,10 +76,10 @@ impl Terms {
             ("nested", self.inside.as_ref().map(|_| json!(true))),
             ("inside", self.inside.as_ref().filter(|levels| !levels.is_empty()).map(|levels| json!(levels))),
         ];
-        info.unknown.extend(self.keeper.then(|| ("keeper".into(), json!(true))));
+        info.has_keeper |= self.keeper;
         if fields.iter().any(|(_, value)| value.is_some()) {
-            info.unknown
-                .insert("terms".into(), fields.into_iter().filter_map(|(name, it)| Some((name, it?))).collect());
+            let terms: Value = fields.into_iter().filter_map(|(name, it)| Some((name, it?))).collect();
+            info.terms = serde_json::from_value(terms).expect("terms");
         }
         info
     }

@@ -106,7 +106,7 @@ pub(super) fn has_failed() -> bool {
 /// Notes that a client relies on a level until `deadline`. No incompatible client may do so at the same time.
 pub(super) fn claim(key: &Key, request: &AcquireRequest, deadline: BootInstant) {
     let &AcquireRequest { lease, level, mode, attended, .. } = request;
-    let Terms { sequence, owner, ttl_ms, .. } = request.terms();
+    let Terms { sequence, owner, ttl_ms, .. } = request.terms().clone();
     let run_of = owner.filter(|_| attended && ttl_ms.is_none());
     give_up(level);
     if is_replaced(level) {
@@ -148,7 +148,7 @@ fn note_replacements(before: &Record, after: &Record) {
         if after
             .events
             .iter()
-            .any(|event| event.lease == was.lease.short() && event.by.iter().any(|by| by.details().terms.replace))
+            .any(|event| event.lease == was.lease.short() && event.by.iter().any(|by| by.terms.replace))
         {
             count(&Counts { replacements: 1, ..Counts::default() });
             if !was.attended || was.entered {

@@ -14,7 +14,7 @@ use crate::holder::wait::{
     Answer, Claim, End, Ended, Goal, Joining, PoolClaim, Step, TryResult, Wait, WaitLimit, perform,
 };
 use crate::holder::{Lease, Timeouts, new_lease_id};
-use crate::model::{AcquireRequest, CommandExit, Details, Key, LevelState, Terms};
+use crate::model::{AcquireRequest, CommandExit, Key, LevelState, Terms};
 use crate::os::clock::{BootInstant, sleep};
 use crate::store::{ErrorKind, Store, StoreError, lock};
 
@@ -47,7 +47,7 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
                 request.attended = below(3) > 0;
                 let ttl_ms = (!request.attended).then(|| TTL.as_secs() * 1000);
                 let terms = Terms { owner: Some("a".into()), ttl_ms, ..Terms::default() };
-                request.info = request.info.with_details(&Details { terms, ..Details::default() });
+                request.info.terms = terms;
                 let joining = if request.attended { Joining::Enter } else { Joining::Renew { has_ttl: false } };
                 run.wait_for(Claim::new(Arc::clone(&store), keys[0].clone(), request.clone(), joining))
             }

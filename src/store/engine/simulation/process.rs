@@ -8,8 +8,8 @@ use super::memory::MemoryBackend;
 use super::network::Network;
 use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, request, up_to};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Details, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed,
-    Request, Terms, WaitMode,
+    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed, Terms,
+    WaitMode,
 };
 use crate::os::clock::{BootInstant, Deadline, sleep};
 use crate::os::simulated_time::random;
@@ -54,25 +54,23 @@ impl Process {
         let mut request = AcquireRequest { mode: pick(&modes), ..request(lease, TTL, wait) };
         let until = wait.map(|wait| BootInstant::now().after(wait));
         if self.workload.has_terms() {
-            let mut details = Details::default();
             if below(2) == 0 {
-                details.terms = random_terms();
+                request.info.terms = random_terms();
                 if self.workload == Workload::Replacements && below(4) == 0 {
-                    details.terms.replace = true;
-                    details.terms.first = true;
+                    request.info.terms.replace = true;
+                    request.info.terms.first = true;
                 }
-                request.attended = details.terms.ttl_ms.is_none();
+                request.attended = request.info.terms.ttl_ms.is_none();
             }
             match below(6) {
-                0 => return self.use_pool(&request, details.terms, until),
+                0 => return self.use_pool(&request, request.terms().clone(), until),
                 1 => {
                     request.attended = true;
-                    details.has_keeper = true;
-                    details.terms.ttl_ms = details.terms.owner.as_ref().map(|_| TTL_MS);
+                    request.info.has_keeper = true;
+                    request.info.terms.ttl_ms = request.info.terms.owner.as_ref().map(|_| TTL_MS);
                 }
                 _ => {}
             }
-            request.info = request.info.with_details(&details);
         }
         self.use_or_enter(&self.keys[0], &request, until).map(drop)
     }
@@ -81,7 +79,7 @@ impl Process {
     fn use_pool(&self, request: &AcquireRequest, terms: Terms, until: Option<BootInstant>) -> Result<(), Ended> {
         let mut request = AcquireRequest { wait_mode: WaitMode::None, attended: true, ..request.clone() };
         let terms = Terms { owner: terms.owner, ignore_pause: terms.ignore_pause, ..Terms::default() };
-        request.info = request.info.with_details(&Details { terms: terms.clone(), ..Details::default() });
+        request.info.terms = terms.clone();
         loop {
             self.live()?;
             let looks_free = |key: &&Key| {
@@ -113,15 +111,13 @@ impl Process {
     /// Returns the request with which a run enters the lease of its owner, if there is such a lease.
     fn entry(&self, key: &Key, request: &AcquireRequest) -> Option<AcquireRequest> {
         let terms = request.terms();
-        terms.owner.filter(|_| terms.ttl_ms.is_none())?;
-        let Obstacle::Owned(holder) = self.store.inspect_head(key).ok()??.obstacle(&Request::of(request))? else {
+        terms.owner.as_ref().filter(|_| terms.ttl_ms.is_none())?;
+        let Obstacle::Owned(holder) = self.store.inspect_head(key).ok()??.obstacle(request)? else {
             return None;
         };
         let (lease, mode) = (holder.lease, holder.mode);
         let mut entry = AcquireRequest { lease, level: new_id(), mode, max_reentry: 1, ..request.clone() };
-        let mut details = request.info.details();
-        details.terms.sequence = None;
-        entry.info = entry.info.with_details(&details);
+        entry.info.terms.sequence = None;
         Some(entry)
     }
 
