@@ -20,13 +20,12 @@ use nix::unistd::{Pid, getppid, getsid};
 
 use super::background::{Background, Change};
 use super::cancel::{Cancel, Progress};
-use super::group_signals::GroupSignals;
-use super::launch::Launch;
+use super::group_signals::{GroupSignals, Witness};
+use super::launch::{Environment, Launch, Program};
 use super::message::{GuardianMessage, Report, Work};
 use super::process_tree::{self, Descendants};
 use super::relay::{Delivery, Relay};
-use super::witness::Witness;
-use super::{Environment, Policy, Program};
+use super::supervise::Policy;
 use crate::codes::{log_error, log_warn};
 use crate::events::event::{ChildEvent, Status, SyscallError};
 use crate::os::channel::{await_close, is_ready, is_unheard, receive, send};
@@ -131,7 +130,7 @@ pub(super) fn watch(
         report(true);
     }
     if guardian.dlock_killed && guardian.has_killed_overdue {
-        super::warn_of_kill(policy.kill_after);
+        super::process_tree::warn_of_kill(policy.kill_after);
     }
 }
 
@@ -294,7 +293,7 @@ impl GuardianLoop<'_> {
             let cause = sys::words(&error);
             log_warn!(SystemError, "the guardian cannot leave the process group of the command: {cause}");
         }
-        super::release_stdin();
+        super::launch::release_stdin();
         run_output::keep_for_comparison();
         let witness = self.descendants().witness.map(Pid::as_raw);
         self.send(&Report::Started { command: pid.as_raw(), witness });
@@ -502,7 +501,7 @@ impl GuardianLoop<'_> {
             let (socket, dlock_killed, report) = (self.socket, self.dlock_killed, &mut self.on_dlock_killed);
             let refused = |pid: Pid| {
                 if dlock_killed && let Some(report) = report.take() {
-                    super::warn_of_protected(pid);
+                    super::process_tree::warn_of_protected(pid);
                     report(false);
                 } else {
                     let _ = send(socket, &Report::Event(ChildEvent::Protected(pid.as_raw())), &[]);

@@ -1,14 +1,15 @@
 //! Prepares the command while dlock waits for the key, so that it starts sooner.
 
-use std::env;
-use std::ffi::{CStr, CString, NulError, OsStr};
+use std::ffi::{CStr, CString, NulError, OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::{env, io};
 
 use nix::errno::Errno;
-use nix::unistd::{AccessFlags, Pid, access};
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+use nix::unistd::{AccessFlags, Pid, access, dup2_stdin, dup2_stdout};
 
-use super::{Environment, Program};
 use crate::os::sys::{self, SignalState};
 
 /// A program with its arguments and environment, as exec(3) takes them.
@@ -70,4 +71,26 @@ pub(crate) fn places_of_program(name: &OsStr, path: Option<&OsStr>) -> Vec<PathB
     }
     let folders = path.unwrap_or(OsStr::new("/usr/local/bin:/bin:/usr/bin"));
     env::split_paths(folders).map(|folder| folder.join(name)).collect()
+}
+
+/// The program to run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Program {
+    /// The name or the path of the program.
+    pub name: OsString,
+    /// The arguments of the program.
+    pub args: Vec<OsString>,
+}
+
+/// Changes to the environment of the command. The value `None` removes a variable.
+pub type Environment = Vec<(String, Option<OsString>)>;
+
+/// Replaces stdin with `/dev/null`. If this process kept a pipe open, the writer would not notice that the command has closed it.
+pub(super) fn release_stdin() {
+    let _ = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty()).and_then(dup2_stdin);
+}
+
+/// Replaces stdout with the `/dev/null` of [`release_stdin`], for the reader of a pipe.
+pub(super) fn release_stdout() {
+    let _ = dup2_stdout(io::stdin());
 }

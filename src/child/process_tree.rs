@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::LazyLock;
+use std::time::Duration;
 use std::{fs, mem, thread};
 
 use nix::errno::Errno;
@@ -10,7 +11,7 @@ use nix::sys::signal::Signal::{self, SIGKILL};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getsid};
 
-use crate::codes::log_warn;
+use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
 use crate::events::event::{Status, SyscallError};
 use crate::os::clock::BootInstant;
 use crate::os::process::{self, Process, Stat, read_proc};
@@ -290,6 +291,27 @@ fn namespace_pids(process: &str) -> Option<Vec<i32>> {
     let status = read_proc(&format!("{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
     line.split_ascii_whitespace().map(|number| number.parse().ok()).collect()
+}
+
+/// Tells the user which process could not be stopped.
+pub(crate) fn warn_of_protected(pid: Pid) {
+    let name = process::program(pid.as_raw()).unwrap_or_else(|| "?".into());
+    log_warn!(
+        NotStopped,
+        "cannot stop '{name}' (process {pid}), which belongs to another user or is protected; the key stays taken \
+         until that process or the lease ends"
+    );
+}
+
+/// Tells the user that processes were killed after `kill_after`. They may have lost work, so `-q` does not hide this.
+pub(crate) fn warn_of_kill(kill_after: Duration) {
+    // A third of the ttl may have nanoseconds.
+    let span = humantime::format_duration(Duration::new(kill_after.as_secs(), kill_after.subsec_millis() * 1_000_000));
+    let message = format!(
+        "killed the processes that had not ended within '--kill-after' ({span}); to give them more time, raise it or \
+         'kill_after' in the config file"
+    );
+    warn_even_if_quiet(MessageCode::KillAfter, &message);
 }
 
 #[cfg(test)]

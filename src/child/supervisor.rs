@@ -1,18 +1,23 @@
 //! Carries out the actions that [`RunState`] decides on while a command runs.
 
 use std::collections::VecDeque;
+use std::mem;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 
 use nix::libc;
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
+use super::handle::{Guardian, News};
+use super::launch::{release_stdin, release_stdout};
 use super::message::{GuardianMessage, Work};
-use super::supervise::{Action, RunState};
-use super::waiting_signals::WaitingSignals;
-use super::{Guardian, News, Outcome, StopReason, release_stdin, release_stdout, warn_of_kill, warn_of_protected};
-use crate::events::event::Event;
+use super::process_tree::{warn_of_kill, warn_of_protected};
+use super::supervise::{Action, RunState, StopReason};
+use crate::events::event::{Event, Status};
 use crate::events::event_loop::EventLoop;
 use crate::events::joint_deadline::JointDeadline;
+use crate::os::channel;
 use crate::os::clock::BootInstant;
 
 /// The supervision of a command, which the caller may interrupt.
@@ -176,5 +181,53 @@ impl<'a> Supervisor<'a> {
         let may_have_started = self.is_orphaned || guardian.has_failed() && !self.is_refused;
         let started = self.command.is_some() || may_have_started && failed.is_none();
         Outcome { status, verdict: self.state.stop_reason.take(), failed, orphaned: self.is_orphaned, started }
+    }
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Outcome {
+    /// How the command ended. `None` if it could not be started or its end was not seen.
+    pub status: Option<Status>,
+    /// Why dlock stopped the command. This takes precedence over `status`.
+    pub verdict: Option<StopReason>,
+    /// The `errno` of a command that could not be started.
+    pub failed: Option<i32>,
+    /// Whether another process killed the guardian, and with it the command or the background work that dlock waited for.
+    pub orphaned: bool,
+    /// Whether the command was started.
+    pub started: bool,
+}
+
+// Keeps signals in dlock while the guardian has many unread messages.
+//
+// So a stream of signals leaves room in the socket for deadlines and stops.
+
+/// The signals that dlock has yet to send to the guardian, and when it has received them.
+#[derive(Default)]
+pub(super) struct WaitingSignals(Vec<(Signal, BootInstant)>);
+
+impl WaitingSignals {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a signal. Like the kernel, this merges signals of one kind. The later place counts, for CONT after TSTP.
+    pub(super) fn add(&mut self, signal: Signal) {
+        self.0.retain(|(waiting, _)| *waiting != signal);
+        self.0.push((signal, BootInstant::now()));
+    }
+
+    /// Returns the messages to send on `socket` now. The `next` action does not overtake them.
+    pub(super) fn take(&mut self, socket: &OwnedFd, next: Option<&Action>) -> Vec<GuardianMessage> {
+        // The guardian stops dlock together with the command, so a CONT that waits here might never be sent.
+        let has_cont = self.0.iter().any(|(signal, _)| *signal == Signal::SIGCONT);
+        let may_wait = !has_cont && matches!(next, None | Some(Action::Forward(_)));
+        if self.is_empty() || may_wait && channel::is_congested(socket) {
+            return Vec::new();
+        }
+        let message =
+            |(signal, at): (Signal, BootInstant)| GuardianMessage::Pass { number: signal as i32, at: at.as_duration() };
+        mem::take(&mut self.0).into_iter().map(message).collect()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::ffi::OsString;
 
-use clap::{Args, Parser, ValueEnum};
+use clap::{Args, Command, CommandFactory as _, Parser, ValueEnum};
 use clap_complete::Shell;
 
 use super::help;
@@ -433,4 +433,21 @@ pub(crate) struct Completions {
 pub(crate) struct Man {
     /// The verb whose page to print [default: dlock's own]
     pub(crate) verb: Option<String>,
+}
+
+/// Returns whether any subcommand has an option of this name, with or without dashes before it.
+#[must_use]
+pub fn is_option(name: &str) -> bool {
+    let name = name.trim_start_matches(['-', '\u{2013}', '\u{2014}', '\u{2212}']);
+    let definition = Cli::command();
+    let verbs = definition.get_subcommands().flat_map(Command::get_arguments);
+    verbs.chain(definition.get_arguments()).any(|argument| {
+        argument.get_long() == Some(name) || argument.get_short().is_some_and(|short| name == short.to_string())
+    })
+}
+
+/// Returns the definition of the command line, for completions and man pages.
+#[must_use]
+pub fn definition() -> Command {
+    Cli::command()
 }

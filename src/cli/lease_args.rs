@@ -1,11 +1,9 @@
-//! Defines the arguments of the verbs that acquire or hold a lease.
+//! Defines the arguments of the verbs that acquire or hold a lease, with those that they take over from flock(1).
 #![expect(clippy::doc_markdown, reason = "these comments are the help texts, which know no Markdown")]
 
 use std::ffi::OsString;
 
-use clap::{Args, ValueEnum};
-
-use super::flock;
+use clap::{Arg, ArgAction, ArgMatches, Args, ValueEnum, value_parser};
 
 /// The options that `--replace` excludes.
 const NOT_WITH_REPLACE: [&str; 3] = ["nonblock", "shared", "if_fence"];
@@ -14,8 +12,8 @@ const NOT_WITH_REPLACE: [&str; 3] = ["nonblock", "shared", "if_fence"];
 #[derive(Debug, Default, Args)]
 #[command(
     override_usage = "dlock run KEY [OPTIONS] -- CMD [ARG]...\n       dlock run KEY [OPTIONS] -c STRING",
-    arg = flock::command_option(),
-    arg = flock::exclusive_option()
+    arg = command_option(),
+    arg = exclusive_option()
 )]
 #[expect(clippy::struct_field_names, reason = "the fields have the names of the options")]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
@@ -23,7 +21,7 @@ pub(crate) struct Run {
     /// The name of the lock, 1 to 200 bytes
     pub(crate) key: OsString,
     /// The command to run while the lock is held
-    #[arg(last = true, required_unless_present = flock::SHELL_STRING, value_name = "CMD")]
+    #[arg(last = true, required_unless_present = SHELL_STRING, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
 
     /// The options of the request for the lock.
@@ -195,7 +193,7 @@ pub(crate) enum OnLost {
 
 /// `dlock acquire`.
 #[derive(Debug, Default, Args)]
-#[command(arg = flock::exclusive_option())]
+#[command(arg = exclusive_option())]
 pub(crate) struct Acquire {
     /// The name of the lock, 1 to 200 bytes
     pub(crate) key: OsString,
@@ -257,4 +255,49 @@ pub(crate) struct Guard {
     /// Release the resource when the command ends, even if background processes still have its output
     #[arg(short = 'o', long)]
     pub(crate) close: bool,
+}
+
+// Defines the options that dlock takes over from flock(1), and that need no field among the parsed arguments.
+
+/// The id of the option `-c`.
+pub(super) const SHELL_STRING: &str = "shell_string";
+
+/// Returns `-x`, which asks for the default. As in flock, the last of `-s` and `-x` counts.
+pub(super) fn exclusive_option() -> Arg {
+    let flag = Arg::new("exclusive").short('x').short_alias('e').long("exclusive").action(ArgAction::SetTrue);
+    flag.overrides_with_all(["exclusive", "shared"]).conflicts_with("slots").hide(true)
+}
+
+/// Returns `-c`.
+pub(super) fn command_option() -> Arg {
+    Arg::new(SHELL_STRING)
+        .short('c')
+        .long("command")
+        .value_name("STRING")
+        .value_parser(value_parser!(OsString))
+        .conflicts_with("command")
+        .help("Run STRING with sh -c, in place of CMD")
+        .help_heading("Command")
+}
+
+/// Returns the command that runs the string of `-c`, or `None` if the line has no such option.
+///
+/// The shell does not depend on `SHELL`, so that a line means the same on each host and for each user.
+pub(super) fn shell_command(matches: &ArgMatches) -> Option<Vec<OsString>> {
+    let string = matches.subcommand_matches("run")?.get_one::<OsString>(SHELL_STRING)?;
+    Some(vec!["/bin/sh".into(), "-c".into(), string.clone()])
+}
+
+/// Returns what to do in place of an option of flock that has no equivalent, or `None` for any other option.
+pub(super) fn replacement(option: &str) -> Option<&'static str> {
+    match option {
+        "-u" | "--unlock" => Some(
+            "'dlock run' releases its key when the command ends, and 'dlock release KEY LEASE' releases a lease of \
+             'dlock acquire'",
+        ),
+        "-F" | "--no-fork" => {
+            Some("leave it out: dlock stays beside the command to hold the lock, and passes signals on to it")
+        }
+        _ => None,
+    }
 }

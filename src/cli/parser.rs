@@ -8,7 +8,7 @@ use clap::{Arg, ArgMatches, Args as _, Command, CommandFactory as _, FromArgMatc
 
 use super::args::{Cli, Global, LogFormat, Run, Subcommand};
 pub(crate) use super::job_options::{GivenOption, JobParser};
-use super::{flock, help, shorthands, suggestions};
+use super::{help, lease_args, suggestions};
 use crate::exit::ExitError;
 
 /// The parsed command line.
@@ -50,7 +50,7 @@ pub(crate) fn key_place(before: &[OsString], typed: &str) -> Option<KeyPlace> {
 /// # Errors
 /// An [`ExitError`] with a message of one line, which suggests a correction if possible.
 pub(crate) fn parse(args: &[OsString]) -> Result<Parsed, ExitError> {
-    shorthands::refuse_schedule_after_cron(args)?;
+    refuse_schedule_after_cron(args)?;
     if let Some(run) = parse_plain_run(args).or_else(|| parse_run(args)) {
         return Ok(Parsed::Verb(Box::new(run)));
     }
@@ -94,10 +94,10 @@ fn from_matches(matches: &ArgMatches) -> Result<Cli, clap::Error> {
         cli.global.given = matches.ids().map(Id::as_str).filter(is_given).map(String::from).collect();
     }
     if let Subcommand::Run(run) = &mut cli.verb {
-        if let Some(command) = flock::shell_command(matches) {
+        if let Some(command) = lease_args::shell_command(matches) {
             run.command = command;
         }
-        shorthands::expand(run, &mut cli.global);
+        expand(run, &mut cli.global);
     }
     Ok(cli)
 }
@@ -130,8 +130,9 @@ pub(crate) fn absent_options(global: &Global) -> Vec<String> {
         .into_iter()
         .flat_map(Command::get_arguments);
     // A script may well keep the path of dlock in `DLOCK_COMMAND`.
-    let is_absent =
-        |option: &&Arg| option.get_id() != flock::SHELL_STRING && !global.given.iter().any(|id| option.get_id() == id);
+    let is_absent = |option: &&Arg| {
+        option.get_id() != lease_args::SHELL_STRING && !global.given.iter().any(|id| option.get_id() == id)
+    };
     let absent = definition.get_arguments().chain(own).filter(is_absent);
     absent
         .flat_map(|option| option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default()))
@@ -147,10 +148,49 @@ pub(crate) fn log_format(args: &[OsString]) -> LogFormat {
     if json { LogFormat::Json } else { LogFormat::Text }
 }
 
+// Expands the options of a run that stand for others.
+
+/// The schedules of crontab(5) that have a name.
+const NAMED_SCHEDULES: [&str; 8] =
+    ["@reboot", "@yearly", "@annually", "@monthly", "@weekly", "@daily", "@midnight", "@hourly"];
+
+/// Sets the options that `--cron` and `--catch-up` imply, unless the line has others in their place.
+pub(crate) fn expand(run: &mut Run, global: &mut Global) {
+    // The user adds `--catch-up` to the line of the job, and does not mean to stop a run with it.
+    run.replace &= !run.catch_up;
+    if (run.cron || run.catch_up) && run.terms.wait.is_none() && !run.replace {
+        run.terms.nonblock = true;
+    }
+    if run.cron {
+        run.terms.conflict_exit_code.get_or_insert(0);
+        global.quiet |= !global.verbose;
+        global.given.extend(["nonblock", "quiet", "conflict_exit_code"].map(String::from));
+    }
+}
+
+/// Fails if `--cron` is followed by a schedule, which would otherwise be taken for the key.
+pub(super) fn refuse_schedule_after_cron(args: &[OsString]) -> Result<(), ExitError> {
+    let own = args.split(|word| word == "--").next().unwrap_or_default();
+    let Some(at) = own.iter().position(|word| word.as_encoded_bytes().starts_with(b"--cron")) else { return Ok(()) };
+    let words: Vec<_> = own[at..].iter().map(|word| word.to_string_lossy()).collect();
+    // The user may have left out the quotes.
+    let fields: Vec<&str> = words[1..].iter().flat_map(|word| word.split_whitespace()).take(2).collect();
+    let is_time =
+        |field: &&str| !field.starts_with('-') && field.chars().all(|c| c.is_ascii_digit() || "*/,-".contains(c));
+    let is_name = fields.first().is_some_and(|word| NAMED_SCHEDULES.contains(word));
+    if words[0].starts_with("--cron=") || is_name || fields.len() == 2 && fields.iter().all(is_time) {
+        return Err(ExitError::usage(
+            "'--cron' is short for '-n -q -E 0', and takes no schedule; write: --cron --schedule 'CRON'",
+        ));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Cli, key_place, parse_plain_run};
     use clap::{CommandFactory, Parser};
+
+    use super::{Cli, key_place, parse_plain_run};
 
     #[test]
     fn the_place_of_a_key_is_found_on_a_line_that_is_not_whole() {

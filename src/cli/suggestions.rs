@@ -7,8 +7,8 @@ use std::ffi::{OsStr, OsString};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command, CommandFactory};
 
-use super::args::Cli;
-use super::{flock, is_option};
+use super::args::{Cli, is_option};
+use super::lease_args;
 
 /// The subcommands that run a command.
 const WITH_COMMAND: [&str; 2] = ["run", "guard"];
@@ -69,7 +69,7 @@ fn flock_option(error: &clap::Error, args: &[OsString]) -> Option<String> {
     // Without a subcommand, clap stops at the first option.
     let as_run = if verb.is_none() { matches(&inserted(args, 1, "run")).err() } else { None };
     let option = unknown_argument(as_run.as_ref().unwrap_or(error))?;
-    Some(format!("flock's '{option}' has no equivalent; {}", flock::replacement(option)?))
+    Some(format!("flock's '{option}' has no equivalent; {}", lease_args::replacement(option)?))
 }
 
 /// Suggests a line with `--` or `-c` before the command, if only that is missing.

@@ -35,7 +35,7 @@ struct Candidate {
 
 /// Dismisses the named jobs, and the failed or overdue jobs that match a pattern.
 pub(super) fn dismiss(args: &args::Dismiss, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let patterns = paused_keys::patterns(&args.keys)?;
+    let patterns = config::patterns(&args.keys)?;
     if !args.yes && !io::stdin().is_terminal() {
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to dismiss without confirmation"));
     }
@@ -90,7 +90,7 @@ fn confirm(candidates: &[(Key, Candidate)]) -> Result<bool, ExitError> {
         output::print_always(Level::Info, MessageCode::Dismissed, &format!("'{key}' {}", candidate.state));
     }
     let question = format!("give up the past times of {}?", messages::count(candidates.len() as u64, "job"));
-    output::confirm(&question).map_err(|error| ExitError::os("cannot ask for confirmation", &error))
+    output::confirm(&question)
 }
 
 impl Candidate {

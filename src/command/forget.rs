@@ -33,7 +33,7 @@ struct Forgetting<'a> {
 
 /// Removes the past of each key that is not held.
 pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let mut keys = forget.keys.iter().map(|key| config::key(key)).collect::<Result<Vec<Key>, _>>()?;
+    let mut keys = config::keys(&forget.keys)?;
     let mut seen = BTreeSet::new();
     keys.retain(|key| seen.insert(key.clone()));
     if !forget.yes && !io::stdin().is_terminal() {
@@ -72,7 +72,7 @@ pub(super) fn forget(forget: &args::Forget, settings: &Settings) -> Result<ExitS
 fn confirm(keys: &[Key]) -> Result<bool, ExitError> {
     let names: Vec<&str> = keys.iter().map(Key::as_str).collect();
     let question = format!("forget the last success, the schedule and the history of '{}'?", names.join("', '"));
-    output::confirm(&question).map_err(|error| ExitError::os("cannot ask for confirmation", &error))
+    output::confirm(&question)
 }
 
 impl Forgetting<'_> {

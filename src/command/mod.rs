@@ -28,13 +28,13 @@ use crate::cli::args::{self, Subcommand};
 use crate::cli::parser::{self, Parsed};
 use crate::codes::MessageCode;
 use crate::config;
-use crate::config::settings::Settings;
+use crate::config::settings::{self, Settings};
 use crate::exit::{Code, ExitError, ExitStatus, catch_bugs, report_error};
 use crate::job::Zone;
 use crate::os::{forced_exit, progress, zone_files};
 use crate::output::{self, Level, Stream, Verbosity, print};
 use crate::run::{self, lints};
-use crate::scheduler::{job_arguments, job_process};
+use crate::scheduler::job_process;
 #[cfg(feature = "nfs")]
 use crate::store::nfs;
 use crate::view::{history, hosts, jobs, metrics, status};
@@ -48,7 +48,7 @@ pub fn main(args: &[OsString]) -> ExitStatus {
     }
     forced_exit::end_process_1_on_request();
     report_panics_as_bugs();
-    let status = catch_bugs(|| if job_arguments::is_job_of_loop() { perform_job() } else { parse_and_perform(args) });
+    let status = catch_bugs(|| if job_process::is_job_of_loop() { perform_job() } else { parse_and_perform(args) });
     #[cfg(feature = "nfs")]
     nfs::end_helper();
     status
@@ -64,7 +64,7 @@ fn report_panics_as_bugs() {
 
 /// Performs the run whose arguments come from the loop of `dlock cron`.
 fn perform_job() -> ExitStatus {
-    match job_arguments::receive_arguments() {
+    match job_process::receive_arguments() {
         Ok(args) => parse_and_perform(&args),
         Err(error) => {
             output::open(Verbosity::Normal, output::Format::Text);
@@ -78,12 +78,12 @@ fn parse_and_perform(args: &[OsString]) -> ExitStatus {
     output::hide_arguments(args);
     let parsed = parser::parse(args).inspect_err(|_| output::hide_command(args));
     let (verbosity, log_format) = match &parsed {
-        Ok(Parsed::Verb(cli)) => (config::verbosity_of(&cli.global), cli.global.log_format.unwrap_or_default()),
+        Ok(Parsed::Verb(cli)) => (settings::verbosity_of(&cli.global), cli.global.log_format.unwrap_or_default()),
         Ok(Parsed::Text(_)) | Err(_) => (Verbosity::Normal, parser::log_format(args)),
     };
-    output::open(verbosity, config::format_of(log_format));
+    output::open(verbosity, settings::format_of(log_format));
     let is_for_loop = match &parsed {
-        Ok(Parsed::Verb(cli)) => matches!(cli.verb, Subcommand::Cron(_)) || job_arguments::is_job_of_loop(),
+        Ok(Parsed::Verb(cli)) => matches!(cli.verb, Subcommand::Cron(_)) || job_process::is_job_of_loop(),
         Ok(Parsed::Text(_)) | Err(_) => args.get(1).is_some_and(|verb| verb == "cron"),
     };
     if is_for_loop {
@@ -132,7 +132,7 @@ fn perform(cli: args::Cli) -> Result<ExitStatus, ExitError> {
         Ok::<_, ExitError>(settings)
     };
     match cli.verb {
-        Subcommand::Run(run) if job_arguments::is_job_of_loop() => job_process::run_job(run, &cli.global),
+        Subcommand::Run(run) if job_process::is_job_of_loop() => job_process::run_job(run, &cli.global),
         Subcommand::Run(run) => run::run(run, &cli.global),
         Subcommand::Cron(cron) => cron::cron(&cron, &cli.global),
         Subcommand::Status(status) => status::status(&status, &settings()?),

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::default_store;
 use crate::cli::args;
 use crate::codes::{log_error, log_warn};
+use crate::config;
 use crate::config::settings::Settings;
 use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -18,8 +19,8 @@ use crate::view::job_state::{self, CATCH_UP, LastAttempt};
 use crate::view::json::{SCHEMA, millis, schedule_json};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::lease_end::LeaseEnd;
+use crate::view::messages;
 use crate::view::scan::Reader;
-use crate::view::{messages, paused_keys};
 
 /// The columns of the table, which has a row for each job.
 const COLUMNS: [Column; 7] = [
@@ -47,7 +48,7 @@ const NARROWING: [Narrowing; 8] = [
 /// Lists the overdue jobs. Returns code 1 if there is one or if a name matches no job, and 0 only if all records could be read.
 pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let grace = job_state::grace(overdue.grace.as_deref())?;
-    let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { paused_keys::patterns(&overdue.keys)? };
+    let patterns = if overdue.keys.is_empty() { vec!["*".into()] } else { config::patterns(&overdue.keys)? };
     default_store::demand_key(settings, &patterns, "job", |record| record.schedule.is_some())?;
     let store = connect::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
@@ -75,7 +76,7 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     if overdue.json {
         let jobs: Vec<Value> = late.iter().copied().map(job_json).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });
-        output::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+        output::print_json(&report)?;
     } else if !late.is_empty() {
         output::print(&table(&late).render(Terminal::of(Stream::Stdout)))?;
         if io::stderr().is_terminal() {

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Pauses keys. Their present holders go on, and `--wait` waits for them.
 pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let names: Vec<Key> = pause.keys.iter().map(|name| config::key(name)).collect::<Result<_, _>>()?;
+    let names = config::keys(&pause.keys)?;
     let duration = config::pause_duration(&pause.duration)?;
     let wait = pause.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
     if wait > Some(duration) {

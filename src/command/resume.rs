@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
-use crate::config;
 use crate::config::settings::Settings;
+use crate::config::{self, patterns};
 use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
 use crate::model::{Key, LeaseId, OwnerInfo, Pause, matches};
 use crate::store::{OpenMode, Store, StoreError};
-use crate::view::paused_keys::{KeyState, Selected, all, change_all, patterns, select};
+use crate::view::paused_keys::{KeyState, Selected, all, change_all, select};
 use crate::view::scan::Reader;
 use crate::view::{lost_times, messages};
 

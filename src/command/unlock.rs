@@ -73,8 +73,8 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
             (true, _) => "unlock it at once, without waiting for the holder to stop?",
             (_, true) => "stop the holder and unlock the key?",
             (_, false) => "unlock it? dlock cannot stop a script that holds it",
-        });
-        if !confirmed.map_err(|error| ExitError::os("cannot ask for confirmation", &error))? {
+        })?;
+        if !confirmed {
             return Ok(Code::Busy.into());
         }
     }
@@ -138,8 +138,7 @@ fn remove_waiter(
         let age = messages::span(store.now().since(waiter.asked_at));
         let state = format!("{who} has waited {age} for '{key}', lease {lease}");
         output::print_always(Level::Info, MessageCode::Holder, &state);
-        let confirmed = output::confirm("remove it from the queue?");
-        if !confirmed.map_err(|error| ExitError::os("cannot ask for confirmation", &error))? {
+        if !output::confirm("remove it from the queue?")? {
             return Ok(Code::Busy.into());
         }
     }

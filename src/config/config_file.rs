@@ -1,20 +1,20 @@
 //! Finds, parses and validates the config file. All settings are validated, even those that a command does not use.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::ffi::{OsStr, OsString};
-use std::fmt;
 use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{env, fmt};
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::origin::{Origin, Setting};
+use super::directory::absolute;
+use super::origin::{Origin, Setting, config};
 use super::spelling::hint;
-use super::{absolute, config, duration, pipe, secret_file, store_id};
+use super::{duration, pipe, secret_file};
 use crate::codes::{log_info, log_warn};
 use crate::exit::ExitError;
 use crate::os::sys;
@@ -297,7 +297,7 @@ impl<'a> Reader<'a> {
                 "store_timeout" => file.store_timeout = Some(self.duration(key, value, duration::positive)?),
                 "time_zone" => file.time_zone = Some(self.string(key, value)?),
                 "store_id" => {
-                    let id = store_id::parse("'store_id'", &self.string(key, value)?);
+                    let id = parse_store_id("'store_id'", &self.string(key, value)?);
                     file.store_id = Some(id.map_err(|problem| self.error_at(key.span(), problem))?);
                 }
                 "stores" => file.stores = self.stores(key, value)?,
@@ -443,6 +443,15 @@ impl<'a> Reader<'a> {
 /// Returns whether a text can be the name of a store. URLs, paths and logins cannot.
 pub(super) fn is_name(text: &str) -> bool {
     !text.is_empty() && !text.contains([':', '/', '@'])
+}
+
+/// Parses the setting with this `name`. The error does not repeat the text, which may be a URL with a password.
+pub(super) fn parse_store_id(name: &str, text: &str) -> Result<String, String> {
+    let id = text.trim();
+    if (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+        return Ok(id.to_owned());
+    }
+    Err(format!("{name} must have 1 to 64 letters, digits, '.', '_' and '-'; use the id that 'dlock setup' prints"))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::pipe::is_process_specific;
 use crate::codes::log_warn;
@@ -135,6 +135,11 @@ pub(super) fn from_variable(name: &str, value: &OsStr) -> Result<StoreUrl, Strin
     let mut text = OsString::from("file:");
     text.push(OsStr::from_bytes(&value.as_bytes()[slashes.saturating_sub(1)..]));
     parse(&text, name, Path::new("/"))
+}
+
+/// Returns the path in a variable. A relative path is ignored, as the XDG Base Directory specification demands.
+pub(super) fn absolute(value: Option<OsString>) -> Option<PathBuf> {
+    value.map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 #[cfg(test)]

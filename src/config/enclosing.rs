@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::config;
+use super::origin::config;
 use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, LevelId};
 use crate::os::process::ProcessIdentity;

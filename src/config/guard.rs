@@ -4,10 +4,10 @@ use std::env;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 
-use super::origin::Setting;
+use super::origin::{Setting, config};
+use super::run_options::RunOptions;
 use super::settings::Settings;
 use super::store::default_directory;
-use super::{RunOptions, config};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::Fence;

@@ -1,12 +1,16 @@
-//! Finds what is valid in a command line, but probably not meant.
+//! Finds what is valid in a command line or a configuration, but probably not meant.
 //!
 //! Such a line may be right, and cron may run it each minute. So the caller decides how often a lint is reported.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
 
+use super::directory::{self, absolute};
+use super::keys::confusable_name;
 use super::settings::Settings;
-use super::{confusable_name, directory, duration, variables, zone_hint};
+use super::{config_file, duration, time_zone, variables};
 use crate::cli::args;
 use crate::codes::MessageCode;
 use crate::job::Rule;
@@ -38,7 +42,7 @@ pub(crate) fn of_line(global: &args::Global, settings: &Settings) -> Vec<Lint> {
 pub(crate) fn of_run(run: &args::Run, rule: Option<&Rule>, global: &args::Global, settings: &Settings) -> Vec<Lint> {
     let mut lints = of_line(global, settings);
     if let Some(Rule::Scheduled(timetable)) = rule {
-        let warning = zone_hint::reversed_rule(timetable.calendar.zone());
+        let warning = time_zone::reversed_rule(timetable.calendar.zone());
         lints.extend(warning.map(|message| Lint::new(MessageCode::OddZone, message)));
     }
     for (option, value) in
@@ -130,6 +134,51 @@ fn redirects_like_bash(line: &OsStr) -> bool {
         }
     }
     false
+}
+
+// Finds files that a user may mistake for the config file, but that dlock does not read.
+
+/// The usual extensions of config files. Backups and files that hold a URL have others.
+const EXTENSIONS: [&str; 9] = ["", "toml", "txt", "yaml", "yml", "json", "ini", "conf", "cfg"];
+
+/// Returns the files that look like config files of dlock, but that it never reads.
+pub(crate) fn overlooked_files(settings: &Settings) -> Vec<PathBuf> {
+    let var = |name| absolute(env::var_os(name));
+    let home = var("HOME");
+    let default_folder = home.as_ref().map(|home| home.join(".config"));
+    let shared_folders: BTreeSet<PathBuf> =
+        [var("XDG_CONFIG_HOME"), default_folder, Some("/etc".into())].into_iter().flatten().collect();
+    let own_folders: Vec<PathBuf> = shared_folders.iter().map(|folder| folder.join("dlock")).collect();
+    let in_shared = shared_folders.iter().flat_map(|folder| files(folder, &["dlock", "dlockrc"]));
+    // A home directory may hold other files of this name, such as the dlock binary. Only hidden files and TOML files
+    // count there.
+    let is_config = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with('.') || name.ends_with(".toml")
+    };
+    let in_home = home.iter().flat_map(|folder| files(folder, &["dlock", "dlockrc"])).filter(is_config);
+    let found = in_shared.chain(in_home);
+    let found = found.chain(own_folders.iter().flat_map(|folder| files(folder, &["config", "dlock", "dlockrc"])));
+    let read = settings.config.as_ref().map(|path| &path.value);
+    let default_paths: Vec<PathBuf> = config_file::default_paths(|name| env::var_os(name)).collect();
+    let mut found: Vec<PathBuf> = found.filter(|path| Some(path) != read && !default_paths.contains(path)).collect();
+    found.sort();
+    found.dedup();
+    found
+}
+
+/// Returns the files in a folder that have one of these names, in any case and with any of the [`EXTENSIONS`].
+fn files(folder: &Path, names: &[&str]) -> Vec<PathBuf> {
+    let is_named = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+        let name = name.strip_prefix('.').unwrap_or(&name);
+        let (first, extensions) = name.split_once('.').unwrap_or((name, ""));
+        names.contains(&first)
+            && EXTENSIONS.contains(&extensions.rsplit('.').next().unwrap_or_default())
+            && path.is_file()
+    };
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).filter(is_named).collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
-//! Records where the value of a setting came from.
+//! A setting with the place that its value came from, and the errors in settings.
 
 use std::fmt;
 use std::path::PathBuf;
+
+use crate::exit::{Code, ExitError};
 
 /// The source of a setting.
 ///
@@ -42,4 +44,19 @@ impl fmt::Display for Origin {
             Self::Default => f.write_str("default"),
         }
     }
+}
+
+/// Parses the value of a flag with `parse`.
+pub(super) fn flag<T>(
+    name: &'static str,
+    arg: Option<&str>,
+    parse: impl Fn(&str, &str) -> Result<T, String>,
+) -> Result<Option<Setting<T>>, ExitError> {
+    let value = arg.map(|text| parse(name, text)).transpose().map_err(ExitError::usage)?;
+    Ok(value.map(|value| Setting { value, from: Origin::Flag(name) }))
+}
+
+/// Returns an error in the configuration, with code 78.
+pub(super) fn config(message: impl fmt::Display) -> ExitError {
+    ExitError::new(Code::Config, message)
 }

@@ -2,16 +2,19 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::unistd::{geteuid, gethostname};
+use nix::unistd::{Uid, User, geteuid, gethostname};
 
 use super::duration::{parse_duration, parse_period, positive};
+use super::job_rule;
+use super::keys::key;
+use super::origin::flag;
 use super::settings::Settings;
-use super::user_name::user_name;
-use super::{flag, key, once};
 use crate::child::{Awaited, MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
@@ -130,7 +133,7 @@ impl RunOptions {
     pub(crate) fn from_args(run: args::Run, settings: &Settings) -> Result<Self, ExitError> {
         let key = key(&run.key)?;
         let also = other_keys(&key, &run.also)?;
-        let once_per = once::period(&run)?;
+        let once_per = job_rule::period(&run)?;
         let awaited = match (run.close, run.wait_for_background) {
             (true, _) => Awaited::Command,
             (_, true) => Awaited::All,
@@ -210,4 +213,43 @@ pub fn info(program: Option<String>, note: Option<String>) -> OwnerInfo {
     let user = user_name(uid).unwrap_or_else(|| format!("uid {uid}"));
     let host = gethostname().map_or_else(|_| "?".into(), |host| host.to_string_lossy().into_owned());
     OwnerInfo { host, pid: std::process::id(), user, program, note, ..OwnerInfo::default() }
+}
+
+// Finds the name of a user, for display.
+
+/// Returns the name of a user, or `None` if the user has none.
+///
+/// The C library also knows the users of directories such as LDAP. But it needs more time to find a local user.
+pub(super) fn user_name(uid: Uid) -> Option<String> {
+    let local = File::open("/etc/passwd").ok().and_then(|file| find_account(BufReader::with_capacity(2048, file), uid));
+    local.or_else(|| Some(User::from_uid(uid).ok()??.name))
+}
+
+/// Returns the first name for `uid` in a file with the format of passwd(5).
+fn find_account(accounts: impl BufRead, uid: Uid) -> Option<String> {
+    accounts.lines().map_while(Result::ok).find_map(|line| {
+        let mut fields = line.trim_start().split(':');
+        // Such lines are comments, or refer to users of NIS.
+        let name = fields.next().filter(|name| !name.starts_with(['#', '+', '-']))?;
+        (fields.nth(1)?.parse() == Ok(uid.as_raw())).then(|| name.to_owned())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Uid, User, find_account, user_name};
+
+    #[test]
+    fn the_first_account_with_an_id_gives_the_name() {
+        let accounts = " #old:x:7:7::/:\n\n+nis::7:7:::\nbroken\nother:x:70:7::/:\nfirst:x:7:8::/:\nsecond:x:7:7::/:";
+        let name = |uid| find_account(accounts.as_bytes(), Uid::from_raw(uid));
+        assert_eq!((name(7).as_deref(), name(8)), (Some("first"), None));
+    }
+
+    #[test]
+    fn the_name_is_the_one_that_the_c_library_finds() {
+        for uid in [0, 1, 33, 1000, 54321, 65534].map(Uid::from_raw) {
+            assert_eq!(user_name(uid), User::from_uid(uid).ok().flatten().map(|user| user.name));
+        }
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use nix::errno::Errno;
 use nix::unistd::{Gid, Group};
 
-use super::config;
+use super::origin::config;
 use crate::codes::log_warn;
 use crate::exit::ExitError;
 use crate::os::{sys, user_file};

@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, fmt};
 
-use super::config_file::VARIABLE as CONFIG;
+use super::config_file::{self, VARIABLE as CONFIG};
+use super::origin::{Origin, Setting, config, flag};
 use super::pinned_store::Files;
-use super::{Origin, Overrides, Setting, config, config_file, duration, flag, store, store_id, time_zone, variables};
-use crate::cli::args;
+use super::store::{self, Overrides};
+use super::{duration, time_zone, variables};
+use crate::cli::args::{self, LogFormat};
 use crate::exit::ExitError;
+use crate::output::{Format, Verbosity};
 use crate::store::StoreUrl;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +103,7 @@ impl Settings {
             Origin::Default => Some(store::default_directory()?.1),
             _ => None,
         };
-        let store_id = store_id::find(overrides, files.with_store_id())?;
+        let store_id = store::find_id(overrides, files.with_store_id())?;
         let file = files.read;
         let in_file = |read: fn(&config_file::File) -> Option<Duration>| {
             let file = file.as_ref()?;
@@ -159,7 +162,7 @@ impl Settings {
 
     /// Returns the variables that give another dlock the same store, and demand the same id of it.
     pub(crate) fn for_dlock(&self) -> impl Iterator<Item = (String, Option<OsString>)> {
-        let id = self.store_id.as_ref().map(|id| (store_id::VARIABLE.into(), Some(id.value.as_str().into())));
+        let id = self.store_id.as_ref().map(|id| (store::ID_VARIABLE.into(), Some(id.value.as_str().into())));
         self.for_command().chain(id)
     }
 
@@ -234,6 +237,23 @@ impl fmt::Debug for Settings {
         shown.field("store", store).field("store_timeout", store_timeout).field("config", config);
         shown.field("ttl", ttl).field("kill_after", kill_after);
         shown.finish_non_exhaustive()
+    }
+}
+
+/// Returns how many messages to print.
+pub(crate) fn verbosity_of(global: &args::Global) -> Verbosity {
+    match (global.quiet, global.verbose) {
+        (true, _) => Verbosity::Quiet,
+        (_, true) => Verbosity::Verbose,
+        _ => Verbosity::Normal,
+    }
+}
+
+/// Returns the format of the messages.
+pub(crate) fn format_of(form: LogFormat) -> Format {
+    match form {
+        LogFormat::Text => Format::Text,
+        LogFormat::Json => Format::Json,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Determines the store to use, and the variables that pass it on to the command.
+//! Determines the store to use and its id, and the variables that pass both on to the command.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::geteuid;
 
-use super::config_file::{Address, File, MACHINE, VARIABLE, is_name};
-use super::origin::{Origin, Setting};
+use super::config_file::{self, Address, File, MACHINE, VARIABLE, is_name, parse_store_id};
+use super::directory::{self, absolute};
+use super::origin::{Origin, Setting, config};
 use super::spelling::hint;
-use super::{Overrides, absolute, config, directory, pipe, secret_file};
+use super::{pipe, secret_file};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::store::StoreUrl;
@@ -325,4 +326,65 @@ pub(super) fn default_directory() -> Result<(PathBuf, &'static str), ExitError> 
 #[must_use]
 pub fn home_directory() -> Option<PathBuf> {
     absolute(env::var_os("HOME")).map(|home| home.join(".local/state/dlock"))
+}
+
+// The variables about the store that a crontab sets. They take the place of those in the environment.
+
+/// The variables that hold for all jobs of a crontab. By default there are none.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Overrides(Vec<(&'static str, OsString)>);
+
+impl Overrides {
+    const NAMES: [&str; 4] = [URL_VARIABLE, FILE_VARIABLE, config_file::VARIABLE, ID_VARIABLE];
+
+    /// Returns whether a variable with this name is about the store.
+    pub(crate) fn includes(name: &str) -> bool {
+        Self::NAMES.contains(&name)
+    }
+
+    /// Sets a variable if it is about the store.
+    pub(crate) fn set(&mut self, name: &str, value: OsString) {
+        self.0.extend(Self::NAMES.into_iter().find(|known| *known == name).map(|name| (name, value)));
+    }
+
+    /// Returns whether a variable names the store itself.
+    pub(crate) fn names_store(&self) -> bool {
+        self.0.iter().any(|(name, _)| [URL_VARIABLE, FILE_VARIABLE].contains(name))
+    }
+
+    pub(crate) fn has_password(&self) -> bool {
+        self.0.iter().any(|(name, value)| *name == URL_VARIABLE && StoreUrl::holds_password(&value.to_string_lossy()))
+    }
+
+    /// Returns the value of a variable.
+    pub(super) fn get(&self, name: &str) -> Option<OsString> {
+        match self.0.iter().rfind(|(own, _)| *own == name) {
+            Some((_, value)) => Some(value.clone()),
+            // Each of the two variables replaces the other one, too.
+            None if [URL_VARIABLE, FILE_VARIABLE].contains(&name) && self.names_store() => None,
+            None => env::var_os(name),
+        }
+    }
+}
+
+// The id that the store must have: `DLOCK_STORE_ID`, or `store_id` in the config file.
+
+pub(super) const ID_VARIABLE: &str = "DLOCK_STORE_ID";
+
+/// Returns the id in the environment, else that of the first file that has one.
+pub(super) fn find_id<'a>(
+    variables: &Overrides,
+    mut files: impl Iterator<Item = &'a File>,
+) -> Result<Option<Setting<String>>, ExitError> {
+    let Some(text) = variables.get(ID_VARIABLE) else {
+        return Ok(files.find_map(|file| Some(Setting { value: file.store_id.clone()?, from: file.origin() })));
+    };
+    // A CI pipeline sets an empty variable if its value is missing on this branch.
+    if text.is_empty() {
+        return Err(config(format!(
+            "{ID_VARIABLE} is set, but empty; set it to the id that 'dlock setup' prints, or unset it"
+        )));
+    }
+    let value = parse_store_id(ID_VARIABLE, &text.to_string_lossy()).map_err(config)?;
+    Ok(Some(Setting { value, from: Origin::Variable(ID_VARIABLE) }))
 }

@@ -3,8 +3,8 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 
+use super::keys::key;
 use super::settings::Settings;
-use super::{key, key_and_lease};
 use crate::cli::args;
 use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, Terms};
@@ -86,4 +86,21 @@ fn parse_flag(name: OsString) -> Result<String, ExitError> {
 fn parse_owner(source: &str, name: OsString) -> Result<String, ExitError> {
     let name = name.into_string().ok().filter(|name| (1..=MAX_OWNER).contains(&name.len()));
     name.ok_or_else(|| ExitError::usage(format!("{source} needs a name of 1 to {MAX_OWNER} bytes in UTF-8")))
+}
+
+/// Returns the key and the lease id that a script passes as arguments, else in `DLOCK_KEY` and `DLOCK_LEASE`.
+///
+/// # Errors
+/// An [`ExitError`] with code 64 if one of them is missing or invalid.
+fn key_and_lease(args: &args::LeaseArgs) -> Result<(Key, LeaseId), ExitError> {
+    let key_text = args.key.clone().or_else(|| env::var_os("DLOCK_KEY"));
+    let id = args.lease.clone().or_else(|| env::var_os("DLOCK_LEASE"));
+    let (Some(key_text), Some(id)) = (key_text, id) else {
+        return Err(ExitError::usage("the lease is missing; give KEY and LEASE, or set DLOCK_KEY and DLOCK_LEASE"));
+    };
+    // The error does not repeat the id: a mistyped lease id is still almost a secret.
+    let id = id.to_str().and_then(|id| LeaseId::parse(id).ok());
+    let id =
+        id.ok_or_else(|| ExitError::usage("invalid lease id; expected the 32 hex digits that 'dlock acquire' prints"))?;
+    Ok((key(&key_text)?, id))
 }

@@ -124,7 +124,8 @@ pub(crate) fn intended(name: &str) -> Option<&'static str> {
     if !name.starts_with(['D', 'd']) {
         return None;
     }
-    let is_known = name == super::EnclosingLeases::VARIABLE || VARIABLES.iter().any(|(known, _)| *known == name);
+    let is_known =
+        name == super::enclosing::EnclosingLeases::VARIABLE || VARIABLES.iter().any(|(known, _)| *known == name);
     // A user may number variables of their own, as in DLOCK_KEY2.
     let is_numbered = name.ends_with(|c: char| c.is_ascii_digit());
     if is_known || is_numbered || is_service_variable(name) {

@@ -5,7 +5,6 @@
 
 mod background_process;
 pub(crate) mod kept;
-mod nested;
 mod orphans;
 mod relations;
 pub(crate) mod release_notice;

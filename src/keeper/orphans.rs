@@ -8,10 +8,10 @@ use std::os::fd::OwnedFd;
 use nix::libc;
 use nix::unistd::{Pid, getpgid, getppid, getsid};
 
-use super::WatchedProcess;
 use super::relations::{
     has_marks_of_job, ignores_terminal, is_fork, is_plain_command, is_shell, last_pipeline, program_file,
 };
+use super::watched::WatchedProcess;
 use crate::os::clock::BootInstant;
 
 /// The exit codes by which programs report SIGHUP, SIGINT and SIGTERM.

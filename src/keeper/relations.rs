@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGINT, SIGQUIT};
 
-use super::WatchedProcess;
+use super::watched::WatchedProcess;
 use crate::os::process::{Process, Stat, read_proc};
 
 /// The shells that run one command after the other, and sleep in wait(2) or sigsuspend(2) meanwhile.

@@ -68,7 +68,7 @@ impl Region {
     /// Returns the terminal to draw on. If there is none, forgets the drawn lines, because other output may follow
     /// them.
     fn terminal(&mut self) -> Option<Terminal> {
-        let terminal = Terminal::of(self.stream).filter(|_| self.stream.is_foreground() && !super::is_json());
+        let terminal = Terminal::of(self.stream).filter(|_| self.stream.is_foreground() && !super::format::is_json());
         if terminal.is_none() {
             self.forget();
         }

@@ -3,8 +3,7 @@
 //!
 //! Messages go to stderr, as `dlock: …` or as JSON. Only requested output goes to stdout.
 
-mod journal;
-mod keys;
+mod format;
 pub mod live;
 mod redact;
 mod table;
@@ -12,25 +11,20 @@ mod terminal;
 mod text;
 
 use std::io::{self, Write as _};
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use log::kv::Key;
 use log::{LevelFilter, Metadata, Record};
-use serde_json::json;
 
 use crate::codes::MessageCode;
 use crate::exit::ExitError;
-
 pub use log::Level;
 
-pub(crate) use self::journal::use_journal_priorities;
-pub(crate) use self::keys::{ShownKey, fit_keys, shorten_keys};
+pub(crate) use self::format::{Format, is_json, json_line, set_job, use_journal_priorities};
 pub use self::redact::{hide_arguments, redact, secrets};
 pub(crate) use self::redact::{hide_command, without_secrets};
 pub(crate) use self::table::Narrowing;
 pub use self::table::{Column, Fit, Line, Table};
+pub(crate) use self::table::{ShownKey, fit_keys, shorten_keys};
 pub use self::terminal::{Stream, Terminal};
 pub(crate) use self::text::{ELLIPSIS, cut_in_the_middle, is_misleading};
 pub use self::text::{escape, escape_json, truncate, width, wrap};
@@ -38,15 +32,6 @@ pub use self::text::{escape, escape_json, truncate, width, wrap};
 struct StderrLogger;
 
 static LOGGER: StderrLogger = StderrLogger;
-
-/// Whether messages are printed as JSON.
-static JSON: AtomicBool = AtomicBool::new(false);
-
-/// The job that all messages of this process are about, if a loop of `dlock cron` has started it.
-static JOB: OnceLock<String> = OnceLock::new();
-
-/// The version of the JSON format. Existing field names never change.
-const SCHEMA: u32 = 1;
 
 /// The levels of messages that are printed, as set by `-q` and `-v`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,16 +43,6 @@ pub enum Verbosity {
     Normal,
     /// Errors, warnings and information about what dlock does.
     Verbose,
-}
-
-/// The format of messages on stderr.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Format {
-    /// Lines for users: `dlock: …`.
-    #[default]
-    Text,
-    /// Lines for programs: one JSON object each. Live lines are not drawn.
-    Json,
 }
 
 impl log::Log for StderrLogger {
@@ -87,7 +62,7 @@ impl log::Log for StderrLogger {
 
 /// Sets up [`log`] so that its messages go to stderr.
 pub fn open(verbosity: Verbosity, format: Format) {
-    JSON.store(format == Format::Json, Ordering::Relaxed);
+    format::set_format(format);
     let filter = match verbosity {
         Verbosity::Quiet => LevelFilter::Error,
         Verbosity::Normal => LevelFilter::Warn,
@@ -98,11 +73,6 @@ pub fn open(verbosity: Verbosity, format: Format) {
     }
 }
 
-/// Adds the key of a job to all further messages in JSON.
-pub(crate) fn set_job(key: &str) {
-    JOB.get_or_init(|| key.into());
-}
-
 /// Disables all further messages of [`log`], including errors.
 pub fn mute() {
     log::set_max_level(LevelFilter::Off);
@@ -111,6 +81,11 @@ pub fn mute() {
 /// Writes `text` to stdout. Ignores that the reader has closed the pipe.
 pub(crate) fn print(text: &str) -> Result<(), ExitError> {
     print_bytes(text.as_bytes())
+}
+
+/// Prints a report as indented JSON.
+pub(crate) fn print_json(report: &serde_json::Value) -> Result<(), ExitError> {
+    print(&format!("{}\n", escape_json(&format!("{report:#}"))))
 }
 
 /// Prints a long text without joining its parts.
@@ -157,35 +132,15 @@ pub(crate) fn print_line(level: Level, code: &str, reason: Option<&str>, message
     let message = &redact(message);
     let line =
         if is_json() { json_line(level, code, reason, message) } else { format!("dlock: {}\n", escape(message)) };
-    live::print_line(&[journal::prefix(level), &line].concat());
-}
-
-pub(crate) fn is_json() -> bool {
-    JSON.load(Ordering::Relaxed)
-}
-
-/// Returns a message as a line of JSON.
-pub(crate) fn json_line(level: Level, code: &str, reason: Option<&str>, message: &str) -> String {
-    // RFC 3339 has no years after 9999.
-    let latest = Duration::from_secs(253_402_300_799);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().min(latest);
-    let time = humantime::format_rfc3339_millis(UNIX_EPOCH + now).to_string();
-    let level = level.as_str().to_lowercase();
-    let mut object = json!({ "schema": SCHEMA, "time": time, "level": level, "code": code, "message": message });
-    if let Some(key) = JOB.get() {
-        object["key"] = key.as_str().into();
-    }
-    if let Some(reason) = reason {
-        object["reason"] = reason.into();
-    }
-    escape_json(&object.to_string()) + "\n"
+    live::print_line(&[format::prefix(level), &line].concat());
 }
 
 /// Asks a question on stderr and reads the answer from stdin. Returns whether it begins with `y`.
-///
-/// # Errors
-/// If stdin or stderr fails.
-pub fn confirm(question: &str) -> io::Result<bool> {
+pub(crate) fn confirm(question: &str) -> Result<bool, ExitError> {
+    ask(question).map_err(|error| ExitError::os("cannot ask for confirmation", &error))
+}
+
+fn ask(question: &str) -> io::Result<bool> {
     if is_json() {
         print_always(Level::Info, MessageCode::Question, question);
     } else {
@@ -194,4 +149,11 @@ pub fn confirm(question: &str) -> io::Result<bool> {
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(answer.trim_start().to_ascii_lowercase().starts_with('y'))
+}
+
+/// Logs the work of `dlock cron`, unless the user gave `-q`.
+pub(crate) fn tell(code: MessageCode, message: &str) {
+    if log::log_enabled!(Level::Warn) {
+        print_always(Level::Info, code, message);
+    }
 }

@@ -3,20 +3,24 @@
 //! These are guesses, so only `--add-names` and `--dry-run` print them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
 use std::ffi::{OsStr, OsString};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::{env, fs};
 
-use super::jobs::{Job, Jobs};
-use super::shell_syntax;
+use nix::unistd::geteuid;
+
+use super::jobs::{ALARM, Job, Jobs, RECOVERY};
 use super::user_column::{self, Evidence};
-use super::variables::{ALARM, RECOVERY};
 use crate::config::CRON_TZ;
 use crate::crontab::calls::{self, Call};
 use crate::crontab::conversion::{DISPATCHER_OPTIONS, is_dispatcher};
 use crate::crontab::wrappers::is_assignment;
 use crate::crontab::{self, Crontab, Entry, Remark, Variable, false_alarms, is_in, variables_above};
 use crate::os::sys;
+use crate::run::Search;
 
 const GUARD: &str = "if this test is false, the job fails and gives an alarm, while cron is silent; write 'if TEST; then …; \
                      fi', and add '@%H' to the name if the result depends on the host";
@@ -208,8 +212,8 @@ impl Syntax {
     /// Returns a warning if the shell of a job with these `variables` cannot parse a `text`.
     fn check(&mut self, variables: &BTreeMap<&str, &OsStr>, subject: &str, text: &OsStr) -> Option<String> {
         let name = crontab::shell(variables);
-        let shell = self.shells.entry(name.into()).or_insert_with(|| shell_syntax::find(name)).as_ref()?;
-        let ask = || shell_syntax::accepts(shell, text).map_err(|error| sys::words(&error));
+        let shell = self.shells.entry(name.into()).or_insert_with(|| find_shell(name)).as_ref()?;
+        let ask = || shell_accepts(shell, text).map_err(|error| sys::words(&error));
         let name = name.display();
         match self.answers.entry((shell.clone(), text.into())).or_insert_with(ask) {
             Ok(true) => None,
@@ -218,5 +222,36 @@ impl Syntax {
             )),
             Err(why) => Some(format!("cannot ask {name} for the syntax of {subject}: {why}")),
         }
+    }
+}
+
+// Asks a shell whether it can parse a line. The shell runs nothing.
+
+/// The shells whose `-n` is known to run nothing.
+const SHELLS: [&str; 3] = ["bash", "dash", "sh"];
+
+/// Returns the file of a shell that may be asked.
+///
+/// The crontab may come from another user, who must not choose the program. A script could ignore the option.
+pub(super) fn find_shell(shell: &OsStr) -> Option<PathBuf> {
+    let is_known = |path: &Path| SHELLS.iter().any(|name| path.ends_with(name));
+    let path = Search::with(|_| None).find(shell).filter(|path| is_known(path))?;
+    let real = path.canonicalize().ok().filter(|real| is_known(real) || real.ends_with("busybox"))?;
+    let is_trusted = [0, geteuid().as_raw()].contains(&real.metadata().ok()?.uid());
+    (is_trusted && fs::read(real).ok()?.starts_with(b"\x7fELF")).then_some(path)
+}
+
+/// Returns whether the `shell` can parse a `text`.
+pub(super) fn shell_accepts(shell: &Path, text: &OsStr) -> io::Result<bool> {
+    // Both the list of processes and the message of the shell would show a secret in the text.
+    let mut command = Command::new(shell);
+    command.arg("-n").env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn()?;
+    let written = child.stdin.take().expect("it has a pipe").write_all(text.as_encoded_bytes());
+    let status = child.wait()?;
+    match written {
+        // The shell stops reading at the first error.
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),
+        _ => Ok(status.success()),
     }
 }

@@ -6,18 +6,16 @@ use std::io;
 use nix::unistd::dup2_stdin;
 
 use super::file::CrontabFile;
-use super::job_options::Purpose;
 use super::job_process::Order;
-use super::jobs::{Job, Jobs};
+use super::jobs::{Job, Jobs, Purpose};
 use super::reader;
-use super::tell::tell;
-use crate::cli::parser::JobParser;
-use crate::cli::{args, shorthands};
+use crate::cli::args;
+use crate::cli::parser::{self, JobParser};
 use crate::codes::{MessageCode, log_warn};
 use crate::config;
 use crate::exit::{ExitError, ExitStatus};
 use crate::model::SkipReason;
-use crate::output::{self, Level};
+use crate::output::{self, Level, tell};
 use crate::run;
 use crate::run::lease::stop::Stop;
 
@@ -29,7 +27,7 @@ pub(crate) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
     };
     let job = find(&jobs, name, file)?;
     let (mut args, mut own) = JobParser::new().parse(&job.arguments(Purpose::ByHand)).map_err(ExitError::usage)?;
-    shorthands::expand(&mut args, &mut own);
+    parser::expand(&mut args, &mut own);
     let variables = jobs.variables_of(job);
     args.terms.note = args.terms.note.or_else(|| Some(variables.get("DLOCK_NOTE")?.to_str()?.into()));
     args.terms.owner = variables.get("DLOCK_OWNER").filter(|owner| !owner.is_empty()).map(Into::into);

@@ -6,11 +6,9 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
 use super::file::CrontabFile;
-use super::hosts_line::HostsLine;
-use super::jobs::{Job, Jobs};
+use super::jobs::{ALARM, HostsLine, Job, Jobs, RECOVERY};
 use super::outage::about_record;
 use super::reader::{self, Reading};
-use super::variables::{ALARM, RECOVERY};
 use super::{advice, records, user_column};
 use crate::child::Program;
 use crate::cli::args;

@@ -1,17 +1,16 @@
-//! The jobs of a crontab, as the loop and its children use them.
+//! The jobs of a crontab with their options and variables, as the loop and its children use them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::mem;
 
-use super::hosts_line::HostsLine;
-use super::job_options::{JobOptions, Purpose};
-use super::variables::ALARM;
-use crate::config::Overrides;
+use crate::cli::args::{self, LogFormat};
+use crate::cli::parser::GivenOption;
 use crate::config::settings::Settings;
-use crate::crontab::{Variable, variables_above};
-use crate::job::{AlarmRule, Line, Rule, Timetable};
+use crate::config::{self, CRON_TZ, Overrides};
+use crate::crontab::{Entry, Remark, Variable, variables_above};
+use crate::job::{AlarmRule, Line, Rule, Timetable, programs};
 use crate::model::Key;
 
 /// The jobs of a crontab, with their store.
@@ -147,4 +146,198 @@ impl Job {
             Rule::Within(_) => unreachable!("each job of a crontab has a schedule"),
         }
     }
+}
+
+// The options of a job, and the arguments of `dlock run` that follow from them.
+
+/// How long a run with `--replace` waits for the holders that it has asked to end. The next minute has a new run.
+const WAIT_TO_REPLACE: &str = "45s";
+
+/// The options of a job, with their values as the user has typed them.
+pub(super) struct JobOptions {
+    schedule: String,
+    attempts: String,
+    start_within: Option<String>,
+    retry_after: String,
+    store_timeout: Option<String>,
+    pub(super) replaces: bool,
+    /// `dlock run` lacks these three options.
+    pub(super) overlaps: bool,
+    pub(super) grace: Option<String>,
+    pub(super) alarm_after: Option<String>,
+    /// The options that `dlock cron` only passes on.
+    others: Vec<GivenOption>,
+}
+
+/// What the arguments of a run are for.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
+    /// dlock only checks the line of the job.
+    Check,
+    /// A loop with these options starts the job.
+    Loop(&'a args::Global),
+    /// A user starts the job with `--run`.
+    ByHand,
+}
+
+impl JobOptions {
+    /// Returns the `given` options, with the defaults that make a job behave much as under cron.
+    pub(super) fn new(schedule: &str, given: Vec<GivenOption>, global: &args::Global) -> Result<Self, String> {
+        let mut options = Self {
+            schedule: schedule.into(),
+            attempts: "1".into(),
+            start_within: None,
+            retry_after: "1m".into(),
+            store_timeout: global.store_timeout.clone(),
+            replaces: false,
+            overlaps: false,
+            grace: None,
+            alarm_after: None,
+            others: Vec::new(),
+        };
+        for GivenOption { name, value } in given {
+            match (name, value) {
+                ("attempts", Some(value)) => options.attempts = value,
+                ("start-within", value) => options.start_within = value,
+                ("retry-after", Some(value)) => options.retry_after = value,
+                ("store-timeout", value) => options.store_timeout = value,
+                ("replace", _) => options.replaces = true,
+                ("overlap", _) => options.overlaps = true,
+                ("grace", value) => options.grace = value,
+                ("alarm-after", value) => options.alarm_after = value,
+                (name, value) => options.others.push(GivenOption { name, value }),
+            }
+        }
+        if options.overlaps && options.replaces {
+            return Err("'--overlap' lets the last run go on, and '--replace' stops it; give only one of them".into());
+        }
+        if options.overlaps && options.others.iter().any(|option| option.name == "also") {
+            return Err(
+                "with '--overlap', the command would go on without the keys of '--also'; give only one of them".into(),
+            );
+        }
+        let has_retries = options.attempts.parse() != Ok(1_u32);
+        if !has_retries && options.start_within.is_none() {
+            options.start_within = Some("10m".into());
+        }
+        if let Some(timeout) = &options.store_timeout {
+            config::positive_duration("--store-timeout", timeout)?;
+        }
+        Ok(options)
+    }
+
+    /// Returns the arguments of a run, beginning with `run`.
+    pub(super) fn arguments(&self, key: &Key, command: &[OsString], purpose: Purpose) -> Vec<OsString> {
+        let mut words = vec!["run".into(), key.as_str().into(), format!("--schedule={}", self.schedule)];
+        words.extend(self.others.iter().map(GivenOption::word));
+        if self.replaces {
+            words.push("--replace".into());
+        }
+        // A wait for background work would let a command that has failed run on, which counts as a success.
+        if self.overlaps && self.others.iter().all(|option| option.name != "wait-for-background") {
+            words.push("--close".into());
+        }
+        words.push(format!("--attempts={}", self.attempts));
+        if let Some(window) = &self.start_within {
+            words.push(format!("--start-within={window}"));
+        }
+        words.push(format!("--retry-after={}", self.retry_after));
+        if let Some(timeout) = &self.store_timeout {
+            words.push(format!("--store-timeout={timeout}"));
+        }
+        match purpose {
+            Purpose::Check => {}
+            Purpose::Loop(global) => {
+                words.push("--cron".into());
+                if self.replaces {
+                    words.push(format!("--wait={WAIT_TO_REPLACE}"));
+                }
+                if global.verbose {
+                    words.push("--verbose".into());
+                }
+                if global.log_format == Some(LogFormat::Json) {
+                    words.push("--log-format=json".into());
+                }
+            }
+            Purpose::ByHand => words.push("--catch-up".into()),
+        }
+        words.push("--".into());
+        words.into_iter().map(OsString::from).chain(command.iter().cloned()).collect()
+    }
+}
+
+// The names of the variables that dlock reads from a crontab, besides those of the store.
+
+/// The default options for the jobs below it.
+pub(super) const OPTIONS: &str = "DLOCK_OPTIONS";
+
+/// The alarm command for the jobs below it.
+pub(super) const ALARM: &str = "DLOCK_ALARM";
+
+/// The command for the end of their alarms.
+pub(super) const RECOVERY: &str = "DLOCK_RECOVERY";
+
+/// The group of the hosts that run the file, and their minimum number.
+pub(super) const HOSTS: &str = "DLOCK_HOSTS";
+
+/// The variables of `dlock run` that may differ from job to job.
+pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];
+
+// Reads the line `DLOCK_HOSTS=GROUP NUMBER` of a crontab, and computes the checksum by which its hosts are compared.
+
+/// What a crontab says about the hosts that run it.
+pub(super) struct HostsLine {
+    pub(super) group: Key,
+    pub(super) minimum: u32,
+    pub(super) checksum: u16,
+}
+
+impl HostsLine {
+    /// Returns `None` if the file has no such line. An invalid line only adds a warning, because version 0.6.0 accepts it.
+    pub(super) fn read(entries: &[Entry], variables: &[Variable], warnings: &mut Vec<Remark>) -> Option<Self> {
+        let mut lines = variables.iter().filter(|variable| variable.name == HOSTS);
+        let last = lines.next_back()?;
+        let repeated = format!("{HOSTS} holds for the whole file, so only line {} counts; remove this one", last.line);
+        warnings.extend(lines.map(|variable| Remark::new(variable.line, repeated.clone())));
+        let value = last.value.to_string_lossy();
+        let found = match value.split_whitespace().collect::<Vec<_>>()[..] {
+            [] => return None,
+            [group, number] if !group.contains(['%', '$', '*']) => {
+                Key::parse(group).ok().zip(number.parse().ok().filter(|number| *number > 0))
+            }
+            _ => None,
+        };
+        let Some((group, minimum)) = found else {
+            let message = format!(
+                "dlock ignores this line, so no alarm comes for a missing host; write only a name and a number of at least 1, as in \
+                 '{HOSTS}=shop 3'"
+            );
+            warnings.push(Remark::new(last.line, message));
+            return None;
+        };
+        Some(Self { group, minimum, checksum: checksum(entries, variables) })
+    }
+}
+
+/// Returns a checksum of the jobs with their options and zones. Their order, comments and other variables do not count.
+fn checksum(entries: &[Entry], variables: &[Variable]) -> u16 {
+    let describe = |entry: &Entry| {
+        let value_of = |name: &str| {
+            let variable = variables.iter().rfind(|variable| variable.name == name && variable.line < entry.line);
+            variable.map_or_default(|variable| variable.value.to_string_lossy())
+        };
+        let (words, command) = (entry.words.join("\0"), entry.command.to_string_lossy());
+        [
+            &words,
+            entry.schedule.as_deref().unwrap_or_default(),
+            command.trim_end(),
+            &value_of(OPTIONS),
+            &value_of(CRON_TZ),
+            "",
+        ]
+        .join("\n")
+    };
+    let mut jobs: Vec<String> = entries.iter().map(describe).collect();
+    jobs.sort_unstable();
+    programs::checksum_of(&[&jobs.concat()]).unwrap_or_default()
 }

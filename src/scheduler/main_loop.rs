@@ -11,22 +11,19 @@ use nix::sys::wait::WaitPidFlag;
 
 use super::alarm_text::Sender;
 use super::alarms::Alarms;
-use super::ending::Ending;
 use super::file::CrontabFile;
 use super::fork::SIGNALS;
 use super::job_process::{AttemptResult, News};
 use super::jobs::{Job, Jobs};
-use super::login::Login;
 use super::outage::{Fault, Outages};
 use super::pace::{Admitted, Pace};
 use super::probe::{Found, Health};
-use super::probes::{Outcome, Probes};
+use super::probes::{Login, Outcome, Probes};
 use super::reader;
 use super::reload::{Reloaded, Watch};
 use super::reporter::{Condition, Reporter};
-use super::runs::{Runs, Stage};
+use super::runs::{Ending, Runs, Stage};
 use super::state::{self, Awaited, JobProgress, JobTable};
-use super::tell::tell;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
 use crate::config;
@@ -39,6 +36,7 @@ use crate::model::Key;
 use crate::os::clock::BootInstant;
 use crate::os::signal::{self, SignalReader};
 use crate::os::sys::{self, WaitStatus};
+use crate::output::tell;
 use crate::view::messages;
 
 /// The longest sleep. The wall clock may be set, and the machine may be suspended.

@@ -1,16 +1,20 @@
 //! Notices that the crontab has changed, and loads it again. A file with an error leaves the jobs as they are.
 
 use std::collections::BTreeSet;
+use std::env;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::file::{CrontabFile, SETTLING};
-use super::jobs::Jobs;
+use super::jobs::{Job, Jobs};
 use super::reader;
-use super::release_link::ReleaseLink;
 use crate::cli::args;
+use crate::codes::MessageCode;
 use crate::crontab::{Crontab, Remark, former};
+use crate::job::programs;
 use crate::os::clock::BootInstant;
-use crate::output::Level;
+use crate::output::{self, Level};
+use crate::view::messages;
 
 /// How often the loop reads the file.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -147,4 +151,49 @@ impl Watch {
         }
         Ok(reading.jobs)
     }
+}
+
+// Notices that a deploy has switched a link such as `current`, while the directory of the loop stays in the old release.
+
+/// The real paths at the start of the loop.
+pub(super) struct ReleaseLink {
+    directory: PathBuf,
+    first_crontab: PathBuf,
+    /// The real path of the crontab at the last warning.
+    last_crontab: PathBuf,
+}
+
+impl ReleaseLink {
+    /// Returns `None` if the `crontab` or the directory has no path.
+    pub(super) fn new(crontab: &Path) -> Option<Self> {
+        let first_crontab = crontab.canonicalize().ok()?;
+        Some(Self { directory: env::current_dir().ok()?, last_crontab: first_crontab.clone(), first_crontab })
+    }
+
+    /// Warns once for each new release if jobs still start in the first one.
+    pub(super) fn check(&mut self, crontab: &Path, jobs: &Jobs) {
+        let Ok(present) = crontab.canonicalize() else { return };
+        let common = self.first_crontab.iter().zip(&present).take_while(|(old, new)| old == new).count();
+        let old_release: PathBuf = self.first_crontab.iter().take(common + 1).collect();
+        if present == self.last_crontab || !self.directory.starts_with(old_release) {
+            return;
+        }
+        let stale: Vec<_> = jobs.all.iter().filter(|job| !leaves_directory(job)).map(|job| job.key.clone()).collect();
+        if stale.is_empty() {
+            return;
+        }
+        let message = format!(
+            "the crontab is '{}' now, but the directory of dlock is still '{}', in the old release; restart dlock, or \
+             begin the commands of these jobs with 'cd DIR &&': {}",
+            present.display(),
+            self.directory.display(),
+            messages::names(&stale)
+        );
+        output::print_always(Level::Warn, MessageCode::OddDirectory, &message);
+        self.last_crontab = present;
+    }
+}
+
+fn leaves_directory(job: &Job) -> bool {
+    programs::directories(&job.script()).any(|directory| directory.starts_with(['/', '~', '$']))
 }

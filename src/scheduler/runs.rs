@@ -1,21 +1,26 @@
-//! The processes that the loop has started for its jobs, as the loop sees them.
+//! The processes that the loop has started for its jobs, as the loop sees them, and their end together with the loop.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::Command;
+use std::time::Duration;
+use std::{io, mem};
 
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
-use super::job_arguments;
-use super::job_process::{Halt, News, Order, STOP_SIGNAL};
-use super::jobs::{Job, Jobs};
-use super::variables::OF_JOB;
+use super::job_process::{self, Halt, News, Order, STOP_SIGNAL};
+use super::jobs::{Job, Jobs, OF_JOB};
+use crate::child::SAME_SENDER;
 use crate::cli::args;
+use crate::codes::{MessageCode, log_warn};
 use crate::job::Finding;
 use crate::model::Key;
+use crate::os::clock::BootInstant;
 use crate::os::{channel, sys};
+use crate::output::tell;
+use crate::view::messages;
 
 /// The processes whose jobs have not ended.
 #[derive(Default)]
@@ -51,7 +56,7 @@ impl Runs {
     ) -> io::Result<()> {
         let (channel, other_end) = channel::pair()?;
         let order = Order { look, has_prefix, is_quiet: global.quiet, ..Order::new(jobs, job) };
-        let mut command = job_arguments::send(&channel, job, global)?;
+        let mut command = job_process::send(&channel, job, global)?;
         channel::send(&channel, &order, &[])?;
         set_variables(&mut command, jobs.settings.for_dlock());
         command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| OF_JOB.contains(name)));
@@ -142,4 +147,61 @@ pub(super) fn set_variables(command: &mut Command, variables: impl Iterator<Item
             None => command.env_remove(name),
         };
     }
+}
+
+// The end of the loop: after a first signal it waits for its jobs, and after a second one or `--stop-after` it stops them.
+
+/// The state after the first request to end.
+pub(super) struct Ending {
+    /// The last request, and its time.
+    last: (Signal, BootInstant),
+    /// When to stop the jobs that still run.
+    stop_at: Option<BootInstant>,
+    has_stopped: bool,
+}
+
+impl Ending {
+    /// Ends the runs that have not started their commands, and logs which jobs the loop waits for.
+    pub(super) fn begin(signal: Signal, stop_after: Option<Duration>, runs: &mut Runs) -> Self {
+        let now = BootInstant::now();
+        runs.halt();
+        let message = match (running_jobs(runs), stop_after) {
+            (None, _) => "ending; no job runs".into(),
+            (Some(jobs), None) => format!("ending, but waiting for {jobs}; a second signal stops the jobs"),
+            (Some(jobs), Some(span)) => format!("ending, but waiting up to {} for {jobs}", messages::span(span)),
+        };
+        tell(MessageCode::Stopping, &message);
+        Self { last: (signal, now), stop_at: stop_after.map(|span| now.after(span)), has_stopped: false }
+    }
+
+    /// Notes a further request to end.
+    pub(super) fn repeat(&mut self, signal: Signal) {
+        let now = BootInstant::now();
+        let (last, at) = mem::replace(&mut self.last, (signal, now));
+        // timeout(1) signals dlock and then its group, and that is one request.
+        if last != signal || now.since(at) >= SAME_SENDER {
+            self.stop_at = Some(now);
+        }
+    }
+
+    /// Returns whether the jobs were told to stop.
+    pub(super) const fn has_stopped(&self) -> bool {
+        self.has_stopped
+    }
+
+    /// Stops the jobs if it is time for that. Returns that time if it is still to come.
+    pub(super) fn stop_if_due(&mut self, runs: &Runs) -> Option<BootInstant> {
+        if self.stop_at.take_if(|at| at.left().is_zero()).is_some() && !mem::replace(&mut self.has_stopped, true) {
+            runs.stop();
+            if let Some(jobs) = running_jobs(runs) {
+                log_warn!(Stopping, "stopping {jobs}");
+            }
+        }
+        self.stop_at
+    }
+}
+
+fn running_jobs(runs: &Runs) -> Option<String> {
+    let names: BTreeSet<String> = runs.keys(true).map(|key| format!("'{key}'")).collect();
+    (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
 }

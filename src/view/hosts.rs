@@ -7,10 +7,11 @@ use serde_json::{Value, json};
 use super::host_groups::{headcount, selected};
 use super::json::{SCHEMA, time};
 use super::key_filter::KeyFilter;
+use super::messages;
 use super::scan::{Reader, Scan};
-use super::{messages, paused_keys};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
+use crate::config;
 use crate::config::settings::Settings;
 use crate::connect;
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -36,7 +37,7 @@ const NARROWING: [Narrowing; 3] =
 
 /// Lists the groups. Too few hosts do not change the exit code.
 pub(crate) fn hosts(args: &args::Hosts, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let names = paused_keys::patterns(&args.groups)?;
+    let names = config::patterns(&args.groups)?;
     let store = &*connect::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(if names.is_empty() { vec!["*".into()] } else { names.clone() });
     let (records, gap) = read(Reader::new(settings, store), &names)?;
@@ -61,7 +62,7 @@ pub(crate) fn hosts(args: &args::Hosts, settings: &Settings) -> Result<ExitStatu
     } else if args.json {
         let groups: Vec<Value> = groups.map(group_json).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "groups": groups });
-        output::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?;
+        output::print_json(&report)?;
     } else if found.is_empty() && names.is_empty() && gap.is_none() {
         let advice = "add a line such as 'DLOCK_HOSTS=shop 3' to the crontab of 'dlock cron'";
         messages::report_nothing(&format!("no host has reported in {}; {advice}", store.describe()));

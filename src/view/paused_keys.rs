@@ -1,20 +1,11 @@
 //! Finds the keys that a pause includes, and changes many of them at once.
 
-use std::ffi::OsString;
-
 use super::lost_times::Concern;
 use super::many_keys::change_each;
 use super::scan::{Reader, Scan};
-use crate::config;
 use crate::config::settings::Settings;
-use crate::exit::ExitError;
 use crate::model::{Key, LeaseId, Record, matches};
 use crate::store::{Inspected, Reach, Store, StoreError};
-
-/// Parses the names and patterns of keys. A pattern follows the same rules as a key.
-pub(crate) fn patterns(words: &[OsString]) -> Result<Vec<String>, ExitError> {
-    words.iter().map(|word| Ok(config::key(word)?.into())).collect()
-}
 
 /// The keys of a pause.
 pub(crate) struct Selected {

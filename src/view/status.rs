@@ -67,7 +67,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// Shows the selected keys. Returns code 0 if any of them is held, and 1 if none is.
 pub(crate) fn status(status: &args::Status, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let named: Vec<Key> = status.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
+    let named = config::keys(&status.keys)?;
     let prefix = status.prefix.clone().unwrap_or_default();
     let filter = if named.is_empty() {
         KeyFilter::Every { prefix, free: status.all }

@@ -1,17 +1,14 @@
 //! Generates the completion scripts and man pages from the definition of the command line.
 
 mod completions;
-mod man;
-mod man_lists;
-mod man_maintenance;
+mod man_texts;
 
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 pub(super) use self::completions::completions;
-use self::man::{COMMON, DLOCK, VERBS};
-use self::man_lists::{ENVIRONMENT, FILES, STORES};
+use self::man_texts::{COMMON, DLOCK, ENVIRONMENT, FILES, STORES, VERBS};
 use crate::cli;
 use crate::exit::ExitError;
 

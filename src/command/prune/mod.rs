@@ -24,8 +24,8 @@ use crate::output::{self, Level};
 use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::many_keys::change_each;
+use crate::view::messages;
 use crate::view::scan::Reader;
-use crate::view::{messages, paused_keys};
 
 /// What changes in the record of an old key if a run asks for it, or if a user pauses or resumes it.
 #[derive(PartialEq, Eq)]
@@ -54,7 +54,7 @@ struct Pruning<'a> {
 
 /// Deletes the old keys of these patterns.
 pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let patterns = paused_keys::patterns(&prune.keys)?;
+    let patterns = config::patterns(&prune.keys)?;
     let unused_for = config::parse_duration("--unused-for", &prune.unused_for)?;
     warn_of_unit(prune.unused_for.trim());
     let must_ask = !prune.yes && !prune.dry_run;
@@ -129,8 +129,7 @@ impl Pruning<'_> {
             output::print_always(Level::Info, MessageCode::Question, &line);
         }
         let keys = messages::count(count as u64, "key");
-        let answer = output::confirm(&format!("delete {keys} with all history in {}?", self.store.describe()));
-        answer.map_err(|error| ExitError::os("cannot ask for confirmation", &error))
+        output::confirm(&format!("delete {keys} with all history in {}?", self.store.describe()))
     }
 
     /// Deletes the keys that are still unused, and returns them.

@@ -83,7 +83,7 @@ struct Query<'a> {
 
 /// Prints the holds that the store still remembers. Returns code 0 only if all records could be read.
 pub(crate) fn history(history: &args::History, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let names: Vec<Key> = history.keys.iter().map(|key| config::key(key)).collect::<Result<_, _>>()?;
+    let names = config::keys(&history.keys)?;
     let span = match &history.since {
         Some(text) => Some(config::parse_duration("--since", text)?),
         None => history.timeline.then_some(TIMELINE_SPAN),
@@ -147,7 +147,7 @@ impl Query<'_> {
             Some(item)
         })?;
         match single {
-            Some(report) => output::print(&format!("{}\n", output::escape_json(&format!("{report:#}"))))?,
+            Some(report) => output::print_json(&report)?,
             None => output::print_parts(report_with(json!({ "schema": SCHEMA, "store": store }), "keys", keys))?,
         }
         Ok(gaps)

@@ -14,9 +14,10 @@ use self::table::Layout;
 use super::json::{Item, SCHEMA, add_ran_on, millis, report_with, time};
 use super::key_filter::{Gaps, KeyFilter, ReadResult};
 use super::scan::Reader;
-use super::{host_groups, job_state, messages, paused_keys};
+use super::{host_groups, job_state, messages};
 use crate::cli::args;
 use crate::codes::log_warn;
+use crate::config;
 use crate::config::settings::Settings;
 use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
@@ -71,7 +72,7 @@ struct Found<R> {
 /// Lists the jobs. Their states do not change the exit code.
 pub(crate) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let grace = job_state::grace(args.list.grace.as_deref())?;
-    let patterns = paused_keys::patterns(&args.list.keys)?;
+    let patterns = config::patterns(&args.list.keys)?;
     let store = connect::open(settings, OpenMode::Look)?;
     let reader = Reader::new(settings, &*store);
     let reader = if args.html { reader.with_host_groups() } else { reader };
