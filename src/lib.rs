@@ -1,8 +1,8 @@
 //! dlock holds a named lease while a command runs.
 //!
-//! `dlock run KEY -- CMD` passes through the modules in this order: [`cli`] parses the arguments, [`config`] resolves them
+//! `dlock run KEY -- CMD` passes through the modules in this order: [`cli`] parses the arguments, `config` resolves them
 //! with the environment and the config file, [`store`] opens the store, [`holder`] acquires the lease and renews it,
-//! [`child`] runs the command, and [`exit`] maps the result to an exit code.
+//! `child` runs the command, and [`exit`] maps the result to an exit code.
 //!
 //! | module | what it does | what it may import |
 //! |---|---|---|
@@ -14,11 +14,11 @@
 //! | `crontab` | parses the file of `dlock cron`, without any I/O | `job` |
 //! | [`store`] | stores leases: in files, NFS, Redis, SQL databases, NATS, etcd, S3 and Kubernetes | `model`, foundations |
 //! | [`holder`] | waits for a lease, renews it and releases it | `store`, `model`, foundations |
-//! | [`child`] | runs the command and stops it with all its descendants | foundations |
+//! | `child` | runs the command and stops it with all its descendants | foundations |
 //! | [`exit`] | defines the exit codes, and the errors that end dlock | foundations |
-//! | [`output`] | prints messages, tables and live lines | `exit` |
+//! | `output` | prints messages, tables and live lines | `exit` |
 //! | [`cli`] | defines and parses the arguments | `exit` |
-//! | [`config`] | resolves arguments, variables and config files into settings | all above but `crontab` |
+//! | `config` | resolves arguments, variables and config files into settings | all above but `crontab` |
 //! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `crontab`, `output` and `cli` |
 //! | `connect` | opens the configured store, and checks its id | `config`, `exit`, `holder`, `store`, `model` |
 //! | `view` | selects keys, and shows them as tables, JSON, HTML and metrics | all above but `crontab`, `child` and `keeper` |
@@ -46,11 +46,11 @@ compile_error!("dlock needs Linux: open file description locks, subreapers and B
 #[macro_use]
 extern crate harness;
 
-pub mod child;
+mod child;
 pub mod cli;
 mod codes;
 pub mod command;
-pub mod config;
+mod config;
 mod connect;
 mod crontab;
 #[cfg(test)]
@@ -62,7 +62,7 @@ mod job;
 mod keeper;
 pub mod model;
 pub mod os;
-pub mod output;
+mod output;
 mod run;
 mod scheduler;
 pub mod secret;

@@ -31,7 +31,7 @@ const REAP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The parent process of the command.
 #[derive(Debug)]
-pub struct Guardian {
+pub(crate) struct Guardian {
     pub(super) socket: OwnedFd,
     pub(super) pid: Pid,
     /// The children that this process had before the guardian. It has some if a process with children became dlock by
@@ -84,7 +84,7 @@ impl Guardian {
     ///
     /// # Errors
     /// If a system call fails, or if `/proc` does not list the children of a process.
-    pub fn fork(
+    pub(crate) fn fork(
         program: &Program,
         policy: Policy,
         inherited: SignalState,
@@ -144,7 +144,12 @@ impl Guardian {
     ///
     /// # Errors
     /// If the guardian cannot be reached.
-    pub fn start(&self, env: Environment, signs_of_life: &[OwnedFd], deadlines: &JointDeadline) -> io::Result<()> {
+    pub(crate) fn start(
+        &self,
+        env: Environment,
+        signs_of_life: &[OwnedFd],
+        deadlines: &JointDeadline,
+    ) -> io::Result<()> {
         self.command_may_run.store(true, Ordering::Relaxed);
         let deadline = deadlines.earliest().map(|(deadline, _)| deadline);
         let env = env.into_iter().map(|(name, value)| (name, value.map(Into::into))).collect();

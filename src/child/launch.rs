@@ -75,15 +75,15 @@ pub(crate) fn places_of_program(name: &OsStr, path: Option<&OsStr>) -> Vec<PathB
 
 /// The program to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
+pub(crate) struct Program {
     /// The name or the path of the program.
-    pub name: OsString,
+    pub(crate) name: OsString,
     /// The arguments of the program.
-    pub args: Vec<OsString>,
+    pub(crate) args: Vec<OsString>,
 }
 
 /// Changes to the environment of the command. The value `None` removes a variable.
-pub type Environment = Vec<(String, Option<OsString>)>;
+pub(crate) type Environment = Vec<(String, Option<OsString>)>;
 
 /// Replaces stdin with `/dev/null`. If this process kept a pipe open, the writer would not notice that the command has closed it.
 pub(super) fn release_stdin() {

@@ -14,16 +14,12 @@ mod relay;
 mod supervise;
 mod supervisor;
 
-pub(crate) use self::launch::{find_program, is_executable, places_of_program};
+pub(crate) use self::handle::Guardian;
+pub(crate) use self::launch::{Environment, Program, find_program, is_executable, places_of_program};
 pub(crate) use self::message::Work;
-pub(crate) use self::process_tree::children_of;
+pub(crate) use self::process_tree::{children_of, warn_of_kill, warn_of_protected};
 pub(crate) use self::relay::SAME_SENDER;
-pub use self::supervise::{Policy, StopReason};
-pub(crate) use self::supervisor::Supervisor;
-pub use crate::os::channel::MAX_FDS as MAX_SIGNS_OF_LIFE;
+pub(crate) use self::supervise::{Policy, StopReason};
+pub(crate) use self::supervisor::{Outcome, Supervisor};
+pub(crate) use crate::os::channel::MAX_FDS as MAX_SIGNS_OF_LIFE;
 pub(crate) use crate::os::enclosing_runs::Awaited;
-
-pub use self::handle::Guardian;
-pub use self::launch::{Environment, Program};
-pub(crate) use self::process_tree::{warn_of_kill, warn_of_protected};
-pub use self::supervisor::Outcome;

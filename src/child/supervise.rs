@@ -22,15 +22,15 @@ const NOT_CONFIRMED: &str = "the store did not confirm in time that the command 
 
 /// The limits of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Policy {
+pub(crate) struct Policy {
     /// Whether a lost lease stops the command.
-    pub stop_when_lost: bool,
+    pub(crate) stop_when_lost: bool,
     /// How long the command has between SIGTERM and SIGKILL.
-    pub kill_after: Duration,
+    pub(crate) kill_after: Duration,
     /// The maximum time that the command may run.
-    pub max_run: Option<Duration>,
+    pub(crate) max_run: Option<Duration>,
     /// What has to end before the run ends.
-    pub awaited: Awaited,
+    pub(crate) awaited: Awaited,
 }
 
 impl Policy {
@@ -44,7 +44,7 @@ impl Policy {
 
 /// The reason why dlock stops a command. It takes precedence over the exit status of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StopReason {
+pub(crate) enum StopReason {
     /// A lease was lost.
     ///
     /// All leases also count as lost if the kernel refuses a call that dlock needs to guard the command.

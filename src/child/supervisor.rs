@@ -186,17 +186,17 @@ impl<'a> Supervisor<'a> {
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// How the command ended. `None` if it could not be started or its end was not seen.
-    pub status: Option<Status>,
+    pub(crate) status: Option<Status>,
     /// Why dlock stopped the command. This takes precedence over `status`.
-    pub verdict: Option<StopReason>,
+    pub(crate) verdict: Option<StopReason>,
     /// The `errno` of a command that could not be started.
-    pub failed: Option<i32>,
+    pub(crate) failed: Option<i32>,
     /// Whether another process killed the guardian, and with it the command or the background work that dlock waited for.
-    pub orphaned: bool,
+    pub(crate) orphaned: bool,
     /// Whether the command was started.
-    pub started: bool,
+    pub(crate) started: bool,
 }
 
 // Keeps signals in dlock while the guardian has many unread messages.

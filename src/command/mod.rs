@@ -40,7 +40,6 @@ use crate::store::nfs;
 use crate::view::{history, hosts, jobs, metrics, status};
 
 /// Runs the subcommand in `args` and returns the exit status of dlock.
-#[must_use]
 pub fn main(args: &[OsString]) -> ExitStatus {
     #[cfg(feature = "nfs")]
     if let Some(served) = nfs::serve_if_asked(args) {

@@ -18,7 +18,7 @@ pub(crate) const MAX_PERIOD: Duration = Duration::from_hours(30 * 24);
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 that names `option`.
-pub fn parse_duration(option: &str, text: &str) -> Result<Duration, ExitError> {
+pub(crate) fn parse_duration(option: &str, text: &str) -> Result<Duration, ExitError> {
     parse(option, text).map_err(ExitError::usage)
 }
 

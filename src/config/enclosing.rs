@@ -26,7 +26,7 @@ const SCRIPT: &str = "script";
 /// `DLOCK_HELD_BY` lists the dlock processes that hold them, each as `LEASE,PROCESS`. A daemon that was started in a run
 /// keeps both variables. It can tell from the processes that the run is over, and gets the key like any other process.
 #[derive(Debug, Default)]
-pub struct EnclosingLeases {
+pub(crate) struct EnclosingLeases {
     held: Vec<(String, String, LeaseId)>,
     holders: Vec<(LeaseId, String)>,
     /// The id that a script has put into `DLOCK_LEASE`, unless an enclosing run has entered that lease.
@@ -37,17 +37,17 @@ pub struct EnclosingLeases {
 
 impl EnclosingLeases {
     /// The name of the variable with the leases.
-    pub const VARIABLE: &'static str = "DLOCK_HELD";
+    pub(crate) const VARIABLE: &'static str = "DLOCK_HELD";
 
     /// The name of the variable with the processes.
-    pub const HOLDERS_VARIABLE: &'static str = "DLOCK_HELD_BY";
+    pub(crate) const HOLDERS_VARIABLE: &'static str = "DLOCK_HELD_BY";
 
     /// Reads the leases from the environment, without those of runs that are over.
     ///
     /// # Errors
     /// An [`ExitError`] with code 78 if dlock did not write `DLOCK_HELD`. Ignoring it could make this run wait for a key
     /// that an enclosing run holds.
-    pub fn read() -> Result<Self, ExitError> {
+    pub(crate) fn read() -> Result<Self, ExitError> {
         let read = |name| env::var_os(name).unwrap_or_default();
         let (held, holders) = (read(Self::VARIABLE), read(Self::HOLDERS_VARIABLE));
         let mut leases =
@@ -122,8 +122,7 @@ impl EnclosingLeases {
     }
 
     /// Returns the innermost lease that holds `key` in `store`.
-    #[must_use]
-    pub fn lease(&self, store: &str, key: &Key) -> Option<LeaseId> {
+    pub(crate) fn lease(&self, store: &str, key: &Key) -> Option<LeaseId> {
         let matches = |(held, name, _): &&(String, String, LeaseId)| held == store && name == key.as_str();
         self.held.iter().rev().find(matches).map(|(_, _, lease)| *lease)
     }
@@ -140,8 +139,7 @@ impl EnclosingLeases {
     }
 
     /// Adds leases that `process` holds. Returns the new values of the variables.
-    #[must_use]
-    pub fn with(
+    pub(crate) fn with(
         mut self,
         store: &str,
         leases: &[(&Key, LeaseId)],

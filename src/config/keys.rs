@@ -16,7 +16,7 @@ use crate::store::StoreUrl;
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if the key is invalid.
-pub fn key(text: &OsStr) -> Result<Key, ExitError> {
+pub(crate) fn key(text: &OsStr) -> Result<Key, ExitError> {
     let text = text.to_str().ok_or_else(|| ExitError::usage("the key is not valid UTF-8"))?;
     if StoreUrl::is_store(text) && StoreUrl::holds_password(text) {
         // All users of the store could read the password in the name of the key.

@@ -9,7 +9,7 @@ use crate::exit::{Code, ExitError};
 ///
 /// It is displayed as something that a user can search for: a flag, a variable or a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub(crate) enum Origin {
     /// A command-line flag, with its dashes.
     Flag(&'static str),
     /// An environment variable.
@@ -22,11 +22,11 @@ pub enum Origin {
 
 /// A setting and its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting<T> {
+pub(crate) struct Setting<T> {
     /// The value.
-    pub value: T,
+    pub(crate) value: T,
     /// The source of the value.
-    pub from: Origin,
+    pub(crate) from: Origin,
 }
 
 impl<T> Setting<T> {

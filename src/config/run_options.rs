@@ -192,14 +192,13 @@ fn parse_note(text: Option<String>) -> Option<String> {
 ///
 /// # Errors
 /// An [`ExitError`] with code 64 if it is invalid.
-pub fn pause_duration(text: &str) -> Result<Duration, ExitError> {
+pub(crate) fn pause_duration(text: &str) -> Result<Duration, ExitError> {
     let duration = flag("--for", Some(text), parse_period)?;
     Ok(duration.map_or_default(|duration| duration.value))
 }
 
 /// Returns who unlocks or pauses a key, with a note on the reason.
-#[must_use]
-pub fn operator(note: Option<String>) -> OwnerInfo {
+pub(crate) fn operator(note: Option<String>) -> OwnerInfo {
     let info = info(None, parse_note(note));
     // root is many people. These variables tell who has become root.
     let person = ["SUDO_USER", "DOAS_USER"].iter().find_map(|name| env::var(name).ok());
@@ -207,8 +206,7 @@ pub fn operator(note: Option<String>) -> OwnerInfo {
 }
 
 /// Returns the host, process and user of this dlock, which others see as the holder.
-#[must_use]
-pub fn info(program: Option<String>, note: Option<String>) -> OwnerInfo {
+pub(crate) fn info(program: Option<String>, note: Option<String>) -> OwnerInfo {
     let uid = geteuid();
     let user = user_name(uid).unwrap_or_else(|| format!("uid {uid}"));
     let host = gethostname().map_or_else(|_| "?".into(), |host| host.to_string_lossy().into_owned());

@@ -4,7 +4,7 @@
 const MAX_WORD: usize = 256;
 
 /// Returns the known word that `word` may be a misspelling of.
-pub fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(crate) fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     if word.len() > MAX_WORD {
         return None;
     }

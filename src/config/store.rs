@@ -303,7 +303,7 @@ fn from_file(file: &Path) -> Result<StoreUrl, ExitError> {
 }
 
 /// The variable that moves the default directory of a user.
-pub const STATE_HOME: &str = "XDG_STATE_HOME";
+pub(crate) const STATE_HOME: &str = "XDG_STATE_HOME";
 
 /// Returns the default directory for locks, and what determines it: `root`, `XDG_STATE_HOME` or `HOME`.
 ///
@@ -323,8 +323,7 @@ pub(super) fn default_directory() -> Result<(PathBuf, &'static str), ExitError> 
 }
 
 /// Returns the default directory of a user without `XDG_STATE_HOME`.
-#[must_use]
-pub fn home_directory() -> Option<PathBuf> {
+pub(crate) fn home_directory() -> Option<PathBuf> {
     absolute(env::var_os("HOME")).map(|home| home.join(".local/state/dlock"))
 }
 

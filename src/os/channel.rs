@@ -18,7 +18,7 @@ use crate::os::sys;
 const MAX_MESSAGE: usize = 128 << 10;
 
 /// The maximum number of file descriptors in a message.
-pub const MAX_FDS: usize = 32;
+pub(crate) const MAX_FDS: usize = 32;
 
 /// Returns both ends of a new channel.
 pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {

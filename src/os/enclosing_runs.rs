@@ -8,7 +8,7 @@ use super::run_output::RunOutput;
 
 /// What has to end before a run releases its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Awaited {
+pub(crate) enum Awaited {
     /// The command alone.
     Command,
     /// Also the processes that are in the session of the command, and still have its stdout or stderr.

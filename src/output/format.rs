@@ -22,7 +22,7 @@ const SCHEMA: u32 = 1;
 
 /// The format of messages on stderr.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     /// Lines for users: `dlock: …`.
     #[default]
     Text,

@@ -19,7 +19,7 @@ const CLEAR: &str = "\u{1b}[J";
 /// Lines are cut at the width of the terminal. If there are more lines than rows, the last row shows how many are
 /// missing. Draws nothing if the stream is not a terminal, if another job is in its foreground, or if messages are
 /// JSON.
-pub fn draw(stream: Stream, lines: &[Line]) {
+pub(crate) fn draw(stream: Stream, lines: &[Line]) {
     let mut region = region();
     if region.stream != stream {
         region.wipe();
@@ -30,19 +30,19 @@ pub fn draw(stream: Stream, lines: &[Line]) {
 }
 
 /// Draws the lines again after the size of the terminal has changed (SIGWINCH).
-pub fn resized() {
+pub(crate) fn resized() {
     region().redraw();
 }
 
 /// Removes the drawn lines.
-pub fn wipe() {
+pub(crate) fn wipe() {
     region().wipe();
 }
 
 /// Keeps the drawn lines on the screen and draws the next ones below them.
 ///
 /// Call this when dlock continues after a stop (SIGCONT), because the shell has written below the lines.
-pub fn forget() {
+pub(crate) fn forget() {
     region().forget();
 }
 

@@ -4,7 +4,7 @@
 //! Messages go to stderr, as `dlock: …` or as JSON. Only requested output goes to stdout.
 
 mod format;
-pub mod live;
+pub(crate) mod live;
 mod redact;
 mod table;
 mod terminal;
@@ -17,17 +17,13 @@ use log::{LevelFilter, Metadata, Record};
 
 use crate::codes::MessageCode;
 use crate::exit::ExitError;
-pub use log::Level;
+pub(crate) use log::Level;
 
 pub(crate) use self::format::{Format, is_json, json_line, set_job, use_journal_priorities};
-pub use self::redact::{hide_arguments, redact, secrets};
-pub(crate) use self::redact::{hide_command, without_secrets};
-pub(crate) use self::table::Narrowing;
-pub use self::table::{Column, Fit, Line, Table};
-pub(crate) use self::table::{ShownKey, fit_keys, shorten_keys};
-pub use self::terminal::{Stream, Terminal};
-pub(crate) use self::text::{ELLIPSIS, cut_in_the_middle, is_misleading};
-pub use self::text::{escape, escape_json, truncate, width, wrap};
+pub(crate) use self::redact::{hide_arguments, hide_command, redact, secrets, without_secrets};
+pub(crate) use self::table::{Column, Line, Narrowing, ShownKey, Table, fit_keys, shorten_keys};
+pub(crate) use self::terminal::{Stream, Terminal};
+pub(crate) use self::text::{ELLIPSIS, cut_in_the_middle, escape, escape_json, is_misleading, truncate, width, wrap};
 
 struct StderrLogger;
 
@@ -35,7 +31,7 @@ static LOGGER: StderrLogger = StderrLogger;
 
 /// The levels of messages that are printed, as set by `-q` and `-v`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Verbosity {
+pub(crate) enum Verbosity {
     /// Errors only.
     Quiet,
     /// Errors and warnings.
@@ -61,7 +57,7 @@ impl log::Log for StderrLogger {
 }
 
 /// Sets up [`log`] so that its messages go to stderr.
-pub fn open(verbosity: Verbosity, format: Format) {
+pub(crate) fn open(verbosity: Verbosity, format: Format) {
     format::set_format(format);
     let filter = match verbosity {
         Verbosity::Quiet => LevelFilter::Error,
@@ -74,7 +70,7 @@ pub fn open(verbosity: Verbosity, format: Format) {
 }
 
 /// Disables all further messages of [`log`], including errors.
-pub fn mute() {
+pub(crate) fn mute() {
     log::set_max_level(LevelFilter::Off);
 }
 
@@ -113,7 +109,7 @@ pub(crate) fn print_bytes(text: &[u8]) -> Result<(), ExitError> {
 ///
 /// # Errors
 /// If `text` cannot be written, also because the reader has closed the pipe.
-pub fn write(text: &str) -> io::Result<()> {
+pub(crate) fn write(text: &str) -> io::Result<()> {
     write_bytes(text.as_bytes())
 }
 

@@ -32,7 +32,7 @@ const MAX_SECRETS: usize = 100;
 const KEPT_END: usize = 4096;
 
 /// Makes [`redact`] remove the secrets in `arguments`, and hides them in the list of processes.
-pub fn hide_arguments(arguments: &[OsString]) {
+pub(crate) fn hide_arguments(arguments: &[OsString]) {
     // The arguments after `--` belong to the command.
     let own_arguments = arguments.split(|argument| argument == "--").next().unwrap_or_default();
     let with_secrets: Vec<String> = own_arguments
@@ -61,8 +61,7 @@ pub(crate) fn hide_command(words: &[OsString]) {
 }
 
 /// Returns `message` without the secrets in dlock's arguments and variables. A message above 8 KiB also loses its middle.
-#[must_use]
-pub fn redact(message: &str) -> String {
+pub(crate) fn redact(message: &str) -> String {
     let variables = env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DLOCK"));
     let variables = variables.map(|(_, value)| value.to_string_lossy().into_owned());
     let arguments = ARGUMENTS.get().into_iter().flatten().cloned().chain(lock(&WORDS).clone());
@@ -113,8 +112,7 @@ fn hide_in_part(message: &str, part: Range<usize>, secrets: &BTreeSet<String>) -
 ///
 /// The password alone is not included, because it may be an ordinary word such as 'postgres'. If there are very many
 /// secrets, all of the text from the first one on is one secret.
-#[must_use]
-pub fn secrets(text: &str) -> Vec<String> {
+pub(crate) fn secrets(text: &str) -> Vec<String> {
     let mut found = match find_secrets(text) {
         Secrets::Each(all) => all,
         Secrets::Rest(rest) => vec![rest],

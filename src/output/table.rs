@@ -13,7 +13,7 @@ const MIN_ELASTIC_WIDTH: usize = 8;
 
 /// How a column adapts to a narrow terminal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fit {
+enum Fit {
     /// Its cells are never cut. Use this for numbers and states.
     Fixed,
     /// Its cells may be cut. Use this for names and notes.
@@ -22,11 +22,11 @@ pub enum Fit {
 
 /// A column of a table.
 #[derive(Clone, Copy, Debug)]
-pub struct Column {
+pub(crate) struct Column {
     /// The title in the header.
-    pub title: &'static str,
+    pub(crate) title: &'static str,
     /// How the column adapts to a narrow terminal.
-    pub fit: Fit,
+    fit: Fit,
 }
 
 /// A step that makes a table narrower. It names its column by the title.
@@ -40,16 +40,16 @@ pub(crate) enum Narrowing {
 
 /// A line of text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub(crate) struct Line {
     /// The text, without a newline.
-    pub text: String,
+    pub(crate) text: String,
     /// Whether the line is bold on terminals with colours.
-    pub bold: bool,
+    pub(crate) bold: bool,
 }
 
 /// A table with a header.
 #[derive(Clone, Debug)]
-pub struct Table {
+pub(crate) struct Table {
     columns: &'static [Column],
     rows: Vec<Vec<String>>,
     narrowing: &'static [Narrowing],
@@ -59,14 +59,12 @@ pub struct Table {
 
 impl Column {
     /// Creates a column whose cells are never cut.
-    #[must_use]
-    pub const fn fixed(title: &'static str) -> Self {
+    pub(crate) const fn fixed(title: &'static str) -> Self {
         Self { title, fit: Fit::Fixed }
     }
 
     /// Creates a column whose cells may be cut.
-    #[must_use]
-    pub const fn elastic(title: &'static str) -> Self {
+    pub(crate) const fn elastic(title: &'static str) -> Self {
         Self { title, fit: Fit::Elastic }
     }
 }
@@ -93,39 +91,34 @@ impl Line {
 
 impl Table {
     /// Creates a table without rows.
-    #[must_use]
-    pub fn new(columns: &'static [Column]) -> Self {
+    pub(crate) fn new(columns: &'static [Column]) -> Self {
         Self { columns, rows: Vec::new(), narrowing: &[], has_keys: false }
     }
 
     /// Sets the steps that fit the table to a narrow terminal, beginning with the one that loses least.
-    #[must_use]
     pub(crate) fn narrowed_by(self, narrowing: &'static [Narrowing]) -> Self {
         Self { narrowing, ..self }
     }
 
     /// Marks the first column as one of keys. It is the last one to be cut, and no two of its keys look alike.
-    #[must_use]
     pub(crate) fn with_keys(self) -> Self {
         Self { has_keys: true, ..self }
     }
 
     /// Adds a row with one cell for each column.
-    pub fn push(&mut self, cells: impl IntoIterator<Item = String>) {
+    pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = String>) {
         let cells: Vec<String> = cells.into_iter().map(|cell| escape(&cell)).collect();
         debug_assert_eq!(cells.len(), self.columns.len(), "each column has a cell");
         self.rows.push(cells);
     }
 
     /// Returns the table as text that ends with a newline. It is fitted to `screen`, or complete if that is `None`.
-    #[must_use]
-    pub fn render(&self, screen: Option<Terminal>) -> String {
+    pub(crate) fn render(&self, screen: Option<Terminal>) -> String {
         self.lines(screen).iter().map(|line| line.render(screen) + "\n").collect()
     }
 
     /// Returns the lines of the table. They are fitted to `screen`, or complete if that is `None`.
-    #[must_use]
-    pub fn lines(&self, screen: Option<Terminal>) -> Vec<Line> {
+    pub(crate) fn lines(&self, screen: Option<Terminal>) -> Vec<Line> {
         let widths = self.widths(screen.map(|screen| screen.room()));
         let header = Line { text: align(self.columns.iter().map(|column| column.title), &widths), bold: true };
         let mut keys =

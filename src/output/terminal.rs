@@ -18,7 +18,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The output streams of dlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stream {
+pub(crate) enum Stream {
     /// The stream for requested output.
     Stdout,
     /// The stream for messages.
@@ -27,13 +27,13 @@ pub enum Stream {
 
 /// A terminal with a movable cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terminal {
+pub(crate) struct Terminal {
     /// The width in columns.
-    pub columns: usize,
+    pub(crate) columns: usize,
     /// The height in rows.
-    pub rows: usize,
+    pub(crate) rows: usize,
     /// Whether text may be coloured and bold.
-    pub colours: bool,
+    pub(crate) colours: bool,
 }
 
 impl Stream {
@@ -101,8 +101,7 @@ impl Terminal {
     /// Returns the terminal of a stream.
     ///
     /// Returns `None` if the stream is not a terminal, or if the cursor cannot be moved (`TERM` is `dumb` or not set).
-    #[must_use]
-    pub fn of(stream: Stream) -> Option<Self> {
+    pub(crate) fn of(stream: Stream) -> Option<Self> {
         let has_cursor = |term: &std::ffi::OsStr| !term.is_empty() && term != "dumb";
         if !stream.is_terminal() || !env::var_os("TERM").is_some_and(|term| has_cursor(&term)) {
             return None;
@@ -116,8 +115,7 @@ impl Terminal {
     }
 
     /// Returns the number of columns that a line can use without wrapping.
-    #[must_use]
-    pub fn room(&self) -> usize {
+    pub(crate) fn room(&self) -> usize {
         self.columns.saturating_sub(1)
     }
 }

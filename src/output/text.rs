@@ -25,8 +25,7 @@ pub(crate) fn is_misleading(c: char) -> bool {
 }
 
 /// Escapes all characters in `text` that could mislead the user of a terminal. Use it for text from stores and users.
-#[must_use]
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         if is_misleading(c) {
@@ -40,8 +39,7 @@ pub fn escape(text: &str) -> String {
 
 /// Escapes the same characters in the strings of a JSON text (RFC 8259, section 7). The value of the JSON does not
 /// change.
-#[must_use]
-pub fn escape_json(json: &str) -> String {
+pub(crate) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
         // JSON already escapes the ASCII control characters in strings. Elsewhere they are whitespace.
@@ -65,8 +63,7 @@ pub(super) fn columns(c: char) -> usize {
 }
 
 /// Returns the width of a text on a terminal, in columns.
-#[must_use]
-pub fn width(text: &str) -> usize {
+pub(crate) fn width(text: &str) -> usize {
     text.chars().map(columns).sum()
 }
 
@@ -91,8 +88,7 @@ fn first_columns(characters: impl Iterator<Item = char>, room: usize) -> String 
 }
 
 /// Cuts `text` to at most `room` columns.
-#[must_use]
-pub fn truncate(text: &str, room: usize) -> String {
+pub(crate) fn truncate(text: &str, room: usize) -> String {
     if width(text) <= room || room == 0 {
         return first_columns(text.chars(), room);
     }
@@ -100,8 +96,7 @@ pub fn truncate(text: &str, room: usize) -> String {
 }
 
 /// Wraps `text` at spaces into lines of at most `room` columns. A longer word gets a line of its own.
-#[must_use]
-pub fn wrap(text: &str, room: usize) -> Vec<String> {
+pub(crate) fn wrap(text: &str, room: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
     for word in text.split(' ') {
