@@ -12,7 +12,7 @@ use crate::exit::{Code, ExitError};
 use crate::holder;
 use crate::model::{Key, Pause, Record};
 use crate::store::diagnosis::Finding;
-use crate::store::{ErrorKind, OpenMode, RefreshingStore, Store, StoreError};
+use crate::store::{Cx, ErrorKind, OpenMode, Query, RefreshingStore, Store, StoreError};
 
 /// What a store says about its id. Each node of a ring or a cluster has a copy.
 pub(crate) struct StoredId {
@@ -21,15 +21,15 @@ pub(crate) struct StoredId {
 
 impl StoredId {
     /// Reads the id, on a ring or a cluster from the node that has the key `beside`, or else from all nodes.
-    pub(crate) fn read(store: &dyn Store, beside: Option<&Key>) -> Result<Self, StoreError> {
+    pub(crate) fn read(store: &dyn Store, cx: Cx, beside: Option<&Key>) -> Result<Self, StoreError> {
         let key = Key::store_id(store.identity());
         let pause_in = |record: Record| {
             let mut pauses = record.pauses().filter_map(|holder| holder.as_pause(store.now()));
             // An older version may have paused all keys.
             pauses.find(|pause| pause.pattern == key.as_str())
         };
-        let records = store.inspect_copies(&key, beside)?;
-        Ok(Self { copies: records.into_iter().map(|record| record.and_then(pause_in)).collect() })
+        let copies = store.read(cx, Query::Copies { key: &key, beside })?;
+        Ok(Self { copies: copies.into_iter().map(|copy| Ok(copy?.and_then(pause_in))).collect::<Result<_, _>>()? })
     }
 
     fn ids(&self) -> impl Iterator<Item = &str> {
@@ -93,10 +93,15 @@ impl StoredId {
 
 /// Opens the configured store, and checks its id if the user demands one.
 pub(crate) fn open(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, ExitError> {
+    open_in(Cx::default(), settings, mode)
+}
+
+/// Does the same as [`open`], and reads the id in this context.
+pub(crate) fn open_in(cx: Cx, settings: &Settings, mode: OpenMode) -> Result<Arc<dyn Store>, ExitError> {
     let first_mode = mode_to_check(settings, mode);
     let store = open_store(settings, first_mode)?;
     store.connections().log_in()?;
-    check_id(settings, &*store, None)?;
+    check_id(settings, &*store, cx, None)?;
     Ok(if first_mode == mode { store } else { open_store(settings, mode)? })
 }
 
@@ -127,9 +132,9 @@ pub(crate) fn retry<T>(
 }
 
 /// Fails unless the store has the id that the user demands. Sends no request if there is none.
-pub(crate) fn check_id(settings: &Settings, store: &dyn Store, beside: Option<&Key>) -> Result<(), StoreError> {
+pub(crate) fn check_id(settings: &Settings, store: &dyn Store, cx: Cx, beside: Option<&Key>) -> Result<(), StoreError> {
     let Some(wanted) = &settings.store_id else { return Ok(()) };
-    retry(settings, store, || StoredId::read(store, beside))?.check(store, wanted)
+    retry(settings, store, || StoredId::read(store, cx, beside))?.check(store, wanted)
 }
 
 /// Returns the mode in which a store is opened until its id is checked, so that nothing is created before that.
@@ -154,7 +159,7 @@ impl From<ErrorKind> for Code {
 impl From<StoreError> for ExitError {
     fn from(mut error: StoreError) -> Self {
         if error.kind() == ErrorKind::Unreachable {
-            error.words.push_str("; check the store with 'dlock doctor'");
+            error.message.push_str("; check the store with 'dlock doctor'");
         }
         Self { code: error.kind().into(), error: error.into() }
     }

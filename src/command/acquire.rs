@@ -31,7 +31,7 @@ use crate::run::lease::prepare::prepare;
 use crate::run::lease::stop::Stop;
 use crate::run::lease::{acquire, enclosing_run, obstacle, replace};
 use crate::run::lints;
-use crate::store::{OpenMode, Store};
+use crate::store::{Cx, OpenMode, Store};
 use crate::view::json::{SCHEMA, millis, rfc3339};
 
 /// Acquires a lease for the calling process and prints its id.
@@ -75,13 +75,13 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         Answer::Renewed(lease) => (lease, false),
         Answer::Obstructed(key, obstacle) => {
             let skip = obstacle::skip(&obstacle, &options).ok_or_else(|| obstacle::lease_without_keeper(&key))?;
-            return Ok(skip.announce(&*store));
+            return Ok(skip.announce(&*store, limit.last_requests()));
         }
         Answer::Busy(taken) => {
             let taken = TakenKey::find(&taken, &options.key);
             let own_script = OwnScript::of_acquire(&taken, &options);
-            let skip = limit.in_spare_time(|| acquire::skip_busy(&options, settings, &*store, &taken, own_script));
-            return Ok(skip.announce(&*store));
+            let skip = acquire::skip_busy(&options, settings, &*store, &taken, own_script);
+            return Ok(skip.announce(&*store, limit.last_requests()));
         }
         Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
         Answer::Signal(signal) => return Ok(end_by(signal, keeper, &options)),
@@ -89,7 +89,7 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
     // The store may have lost its data during the wait.
     if is_new
         && limit.has_waited()
-        && let Err(error) = connect::check_id(settings, &*store, Some(&options.key))
+        && let Err(error) = connect::check_id(settings, &*store, Cx::default(), Some(&options.key))
     {
         acquire::release(lease);
         return Err(error.into());

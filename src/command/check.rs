@@ -9,7 +9,7 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::os::clock::{BootInstant, Deadline};
 use crate::output;
 use crate::run::lease::script_lease;
-use crate::store::{OpenMode, OwnLevel};
+use crate::store::{OpenMode, Query};
 
 /// The output for a lease that does not expire.
 const NO_EXPIRY: &str = "inf";
@@ -20,12 +20,12 @@ const NO_EXPIRY: &str = "inf";
 pub(super) fn check(check: &args::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(check)?;
     let key = &name.key;
-    let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
-    let store = connect::open(settings, OpenMode::Look)?;
+    let cx = script_lease::context(&name);
+    let store = connect::open_in(cx, settings, OpenMode::Look)?;
     let mut sent = BootInstant::now();
     let record = connect::retry(settings, &*store, || {
         sent = BootInstant::now();
-        store.inspect_head(key)
+        store.read_one(cx, Query::Head(key))
     })?;
     let record = record.as_ref();
     let hold = record.and_then(|record| script_lease::find(record, &name));

@@ -4,7 +4,7 @@ use crate::config::settings::Settings;
 use crate::exit::ExitError;
 use crate::model::Record;
 use crate::run::lease::enclosing_run::surrounds_this_process;
-use crate::store::{OpenMode, Reach};
+use crate::store::{OpenMode, Scope};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::scan::Reader;
 
@@ -26,7 +26,7 @@ pub(crate) fn demand_key(
     let store = crate::connect::open(settings, OpenMode::Look)?;
     let keep = |record: Record| (counts(&record) && !record.holders.iter().any(surrounds_this_process)).then_some(());
     let ReadResult { records, gaps } =
-        KeyFilter::Matching(patterns.into()).fold(Reader::new(settings, &*store), Reach::All, keep)?;
+        KeyFilter::Matching(patterns.into()).fold(Reader::new(settings, &*store), Scope::All, keep)?;
     // The verb itself reports a record that cannot be read.
     if records.is_empty() && gaps.unreadable.is_empty() {
         let patterns = patterns.join("' or '");

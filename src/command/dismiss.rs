@@ -14,7 +14,7 @@ use crate::holder::REQUEST_TIMEOUT;
 use crate::job::JobState;
 use crate::model::{JobNote, Key, OwnerInfo, Record, matches};
 use crate::output::{self, Level};
-use crate::store::{OpenMode, Reach, Store, StoreError};
+use crate::store::{Cx, Edit, OpenMode, Scope, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::lease_end::LeaseEnd;
 use crate::view::many_keys::change_each;
@@ -49,7 +49,7 @@ pub(super) fn dismiss(args: &args::Dismiss, settings: &Settings) -> Result<ExitS
         Some((record.key.clone(), if is_selected { Candidate::of(job, &by) } else { None }))
     };
     let ReadResult { records: jobs, gaps } =
-        KeyFilter::Matching(patterns.clone()).fold(Reader::new(settings, store), Reach::Jobs, select)?;
+        KeyFilter::Matching(patterns.clone()).fold(Reader::new(settings, store), Scope::Jobs, select)?;
 
     let mut status = ExitStatus::OK;
     if let Some(kind) = gaps.unreadable.values().next() {
@@ -116,7 +116,7 @@ impl Candidate {
 
     fn write(&self, key: &Key, store: &dyn Store) -> Result<(), StoreError> {
         // The note has no effect only if another user has dismissed these times and more.
-        store.note_job(key, &self.note, REQUEST_TIMEOUT)?;
+        store.edit(Cx::within(REQUEST_TIMEOUT), key, &Edit::NoteJob(self.note.clone()))?;
         messages::report(MessageCode::Dismissed, &format!("'{key}' is dismissed{}", self.outlook));
         if self.is_running {
             log_warn!(StillHeld, "'{key}' still runs, but gets no further attempt; 'dlock unlock' stops it");

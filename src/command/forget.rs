@@ -13,7 +13,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Forgotten, Holder, Key, Record, Timestamp};
 use crate::output::{self, Level};
-use crate::store::{OpenMode, Store, StoreError};
+use crate::store::{Cx, Edit, OpenMode, Store, StoreError};
 use crate::view::job_state::CATCH_UP;
 use crate::view::messages;
 
@@ -103,7 +103,7 @@ impl Forgetting<'_> {
         let Self { settings, store, .. } = *self;
         let key = &record.key;
         let state = Forgotten { fence: record.fence, at: store.now() };
-        if connect::retry(settings, store, || store.forget(key, state))? {
+        if connect::retry(settings, store, || store.edit(Cx::default(), key, &Edit::Forget(state)))?.has_effect {
             messages::report(MessageCode::Forgotten, &format!("'{key}' is forgotten"));
         } else {
             log_error!(Busy, "'{key}' was acquired just now; only a free key can be forgotten: try again");

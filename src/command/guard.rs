@@ -29,7 +29,7 @@ fn perform(
     let supervision = Supervision::start(&plan)?;
     let guards = store::open_guards(&directory)?;
     // Reject a stale token at once, without waiting for the resource.
-    let highest = guards.inspect(key)?.map_or(Fence::default(), |record| record.passed);
+    let highest = (&*guards as &dyn Store).inspect(key)?.map_or(Fence::default(), |record| record.passed);
     if fence < highest {
         return Err(report_stale(key, fence, highest, &*guards));
     }

@@ -14,7 +14,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Record, matches};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
-use crate::store::{OpenMode, Reach};
+use crate::store::{OpenMode, Scope};
 use crate::view::job_state::{self, CATCH_UP, LastAttempt};
 use crate::view::json::{SCHEMA, millis, schedule_json};
 use crate::view::key_filter::{KeyFilter, ReadResult};
@@ -53,7 +53,7 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     let store = connect::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
     let if_job = |record: Record| record.schedule.is_some().then_some(record);
-    let ReadResult { records: jobs, gaps } = filter.fold(Reader::new(settings, &*store), Reach::Jobs, if_job)?;
+    let ReadResult { records: jobs, gaps } = filter.fold(Reader::new(settings, &*store), Scope::Jobs, if_job)?;
     let now = store.now();
     // The job may be among the records that could not be read.
     let keys = || jobs.iter().map(|job| &job.key).chain(gaps.unreadable.keys());

@@ -16,7 +16,7 @@ use crate::holder::{self, pauses};
 use crate::model::{EventKind, Holder, Key, OwnerInfo, Pause, Record};
 use crate::os::clock::{self, BootInstant};
 use crate::run::lease::enclosing_run::surrounds_this_process;
-use crate::store::{OpenMode, Reach, Store, StoreError};
+use crate::store::{Cx, Edit, OpenMode, Scope, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::paused_keys::{Selected, change_all, select};
 use crate::view::scan::Reader;
@@ -39,7 +39,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
     default_store::demand_key(settings, &patterns, "key", is_worth_a_pause)?;
     let store = connect::open(settings, OpenMode::Lock)?;
     let reader = Reader::new(settings, &*store);
-    let mut since = connect::retry(settings, &*store, || store.ask_clock())?;
+    let mut since = connect::retry(settings, &*store, || store.clock(Cx::default()))?;
     let earlier = connect::retry(settings, &*store, || pauses::list(&*store))?;
     let (mut held, mut result, mut all_hold) = (Vec::new(), Ok(()), true);
     for pattern in patterns {
@@ -91,7 +91,9 @@ fn is_worth_a_pause(record: &Record) -> bool {
 
 /// Writes the entry of a pause that lasts until the time `end` of this machine.
 fn add_to_list(settings: &Settings, store: &dyn Store, pause: &Pause, end: BootInstant) -> Result<(), StoreError> {
-    connect::retry(settings, store, || store.pause(&Key::pauses(), &Pause { left: end.left(), ..pause.clone() }, None))
+    connect::retry(settings, store, || {
+        store.edit(Cx::default(), &Key::pauses(), &Edit::pause(Pause { left: end.left(), ..pause.clone() })).map(drop)
+    })
 }
 
 /// Takes the mark from a pause that has reached all its keys. Returns `false` if the pause has left the list meanwhile.
@@ -107,7 +109,9 @@ fn finish(
         add_to_list(settings, store, pause, end)?;
     } else if !end.left().is_zero() {
         log_error!(NotPaused, "'{}' is not paused: the pause was ended or lost while dlock wrote it", pause.pattern);
-        change_all(settings, store, keys, |key, _| store.revoke(key, &[pause.lease], true, &pause.info).map(drop))?;
+        change_all(settings, store, keys, |key, _| {
+            store.edit(Cx::default(), key, &Edit::resume(vec![pause.lease], pause.info.clone())).map(drop)
+        })?;
         return Ok(false);
     }
     let until = messages::local_time(store.now().after(end.left()));
@@ -116,7 +120,7 @@ fn finish(
 }
 
 fn unfinished(mut error: StoreError) -> StoreError {
-    error.words += "; some keys are not paused, so run the command again";
+    error.message += "; some keys are not paused, so run the command again";
     error
 }
 
@@ -131,16 +135,16 @@ fn mark(
     change_all(settings, store, keys, |key, state| {
         // Once a record has a pause, clients no longer look for others in the list.
         if state.is_some_and(|state| state.may_miss_pauses) {
-            pauses::apply(store, key, None)?;
+            pauses::apply(store, Cx::default(), key, None)?;
         }
-        store.pause(key, &Pause { left: end.left(), ..pause.clone() }, None)
+        store.edit(Cx::default(), key, &Edit::pause(Pause { left: end.left(), ..pause.clone() })).map(drop)
     })
 }
 
 /// Returns the keys that a run or a script holds. A holder around this process does not count: it waits for this process.
 fn still_held(reader: Reader, filter: &KeyFilter) -> Result<ReadResult<Key>, StoreError> {
     let counts = |holder: &Holder| !holder.is_cooling() && !surrounds_this_process(holder);
-    filter.fold(reader, Reach::Live, |record: Record| record.holders.iter().any(counts).then_some(record.key))
+    filter.fold(reader, Scope::Live, |record: Record| record.holders.iter().any(counts).then_some(record.key))
 }
 
 /// Waits until the paused keys have no holder. Returns code 75 if they still have one at the `deadline`.

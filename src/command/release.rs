@@ -10,7 +10,7 @@ use crate::holder::{self, RequestLimits};
 use crate::keeper::{kept, release_notice};
 use crate::model::{self, Key, Released};
 use crate::run::lease::script_lease;
-use crate::store::{OpenMode, OwnLevel};
+use crate::store::{Edit, OpenMode};
 
 /// Releases the lease. The key stays taken for the rest of `--min-hold`, and while a run is inside.
 pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<ExitStatus, ExitError> {
@@ -20,8 +20,8 @@ pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<
     if notice.as_ref().is_some_and(|notice| is_put_off(notice, &name.key)) {
         return Ok(ExitStatus::OK);
     }
-    let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
-    let store = connect::open(settings, OpenMode::Look)?;
+    let cx = script_lease::context(&name);
+    let store = connect::open_in(cx, settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     if name.id.is_none() && kept::is_for_stranger(&hold) {
         let (key, process) = (&name.key, &hold.info);
@@ -46,7 +46,9 @@ pub(super) fn release(release: &args::LeaseArgs, settings: &Settings) -> Result<
     if hold.has_keeper() {
         // The notice may not reach the keeper, and a busy key soon forgets its events. This note stays until the keeper has ended.
         let by = config::operator(None);
-        connect::retry(settings, &*store, || store.remove_waiter(&name.key, hold.lease, &by))?;
+        connect::retry(settings, &*store, || {
+            store.edit(cx, &name.key, &Edit::RemoveWaiter { waiter: hold.lease, by: by.clone() })
+        })?;
     }
     Ok(ExitStatus::OK)
 }

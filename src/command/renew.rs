@@ -8,19 +8,19 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
 use crate::model::Renewed;
 use crate::run::lease::{acquire, script_lease};
-use crate::store::{OpenMode, OwnLevel, Store};
+use crate::store::{Cx, OpenMode, Store};
 
 /// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
 pub(super) fn renew(renew: &args::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(&renew.mine)?;
     let ttl = settings.ttl(renew.ttl.as_deref())?.value;
-    let _own_level = name.id.map(|id| OwnLevel::set(&name.key, id));
-    let store = connect::open(settings, OpenMode::Look)?;
+    let cx = script_lease::context(&name);
+    let store = connect::open_in(cx, settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
     let ttl = acquire::effective_ttl(hold.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
     let (key, timeout) = (name.key.clone(), settings.store_timeout.value);
-    let attempt = move |store: &dyn Store, within| store.renew(&key, hold.lease, ttl, within);
-    match holder::send_briefly(&store, ttl, timeout, attempt)? {
+    let attempt = move |store: &dyn Store, cx: Cx| store.renew(cx, &key, hold.lease, ttl);
+    match holder::send_briefly(&store, ttl, timeout, attempt)?.result {
         Renewed::Until(_) => Ok(ExitStatus::OK),
         Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&name)),
     }

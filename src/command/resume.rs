@@ -14,7 +14,7 @@ use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
 use crate::model::{Key, LeaseId, OwnerInfo, Pause, matches};
-use crate::store::{OpenMode, Store, StoreError};
+use crate::store::{Cx, Edit, OpenMode, Store, StoreError};
 use crate::view::paused_keys::{KeyState, Selected, all, change_all, select};
 use crate::view::scan::Reader;
 use crate::view::{lost_times, messages};
@@ -50,7 +50,7 @@ pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitSt
     }
     lost_times::report(Reader::without_retry(&*store), &of_jobs);
     result.map_err(|error| StoreError {
-        words: format!("{error}; some keys may still be paused, so run the command again"),
+        message: format!("{error}; some keys may still be paused, so run the command again"),
         ..error
     })?;
     Ok(status)
@@ -71,17 +71,24 @@ fn end(
     let revoke = |key: &Key, leases: &[LeaseId]| {
         let is_exemption = key == name && !name.is_pattern() && leases.iter().any(|lease| !named.contains(lease));
         let by = OwnerInfo { is_exemption, ..by.clone() };
-        if leases.is_empty() { Ok(()) } else { store.revoke(key, leases, true, &by).map(drop) }
+        if leases.is_empty() {
+            Ok(())
+        } else {
+            store.edit(Cx::default(), key, &Edit::resume(leases.to_vec(), by)).map(drop)
+        }
     };
     let found = |key: &Key, state: Option<&KeyState>| state.map_or_default(|state| pauses_to_end(key, state, name));
     let is_long = name.is_pattern() && !named.is_empty();
     if is_long {
         // The steps below meet each error of these again, and report it.
         for pause in listed.iter().filter(|pause| named.contains(&pause.lease)) {
-            let _ = store.pause(
+            let _ = store.edit(
+                Cx::default(),
                 &Key::pauses(),
-                &Pause { info: OwnerInfo { is_unfinished_pause: true, ..pause.info.clone() }, ..pause.clone() },
-                None,
+                &Edit::pause(Pause {
+                    info: OwnerInfo { is_unfinished_pause: true, ..pause.info.clone() },
+                    ..pause.clone()
+                }),
             );
         }
         if let Ok(selected) = select(Reader::without_retry(store), name.as_str()) {
@@ -91,7 +98,7 @@ fn end(
     let unlisted = connect::retry(settings, store, || revoke(&Key::pauses(), &named));
     if !name.is_pattern() {
         // A key that no run has used yet needs a record that says which pauses it was taken out of.
-        connect::retry(settings, store, || pauses::apply(store, name, None))?;
+        connect::retry(settings, store, || pauses::apply(store, Cx::default(), name, None))?;
     }
     let selected = select(Reader::new(settings, store), name.as_str())?;
     let ended = change_all(settings, store, &selected, |key, state| {

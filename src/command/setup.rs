@@ -14,12 +14,12 @@ use crate::events::event::Event;
 use crate::events::event_loop::Woken;
 use crate::exit::{self, Code, ExitError, ExitStatus};
 use crate::holder::{self, MAX_BACKOFF, REQUEST_TIMEOUT};
-use crate::model::{AcquireResult, Key, Pause, WaitMode};
+use crate::model::{Decision, Key, Pause, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::os::sys;
 use crate::output;
 use crate::run::lease::acquire;
-use crate::store::{ErrorKind, OpenMode, SetupOutcome, Store, StoreError};
+use crate::store::{Cx, Edit, ErrorKind, OpenMode, SetupOutcome, Store, StoreError};
 use crate::view::messages;
 
 /// How long the pause lasts: 60 years, which fit the 31 bits that Kubernetes has for seconds.
@@ -53,7 +53,7 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
     let events = RefCell::new(events);
     // A store with another id stays as it is. An error of this read will occur again.
     if let Some(wanted) = &settings.store_id
-        && let Ok(found) = connect::StoredId::read(&*store, None)
+        && let Ok(found) = connect::StoredId::read(&*store, Cx::default(), None)
     {
         found.check_no_other(&*store, wanted)?;
     }
@@ -68,7 +68,7 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
     };
     let outcome = connect::retry(settings, &*store, || match signals.signal() {
         Some(_) => Ok(None),
-        None => store.set_up(&may_continue).map(Some),
+        None => store.admin().set_up(&may_continue).map(Some),
     })?;
     let interrupted_or = |code: Code| signals.signal().map_or(code.into(), |signal| ExitStatus::Signal(signal as i32));
     match outcome {
@@ -95,7 +95,7 @@ pub(super) fn setup(setup: &args::Setup, mut settings: Settings) -> Result<ExitS
 /// Prints the commands that an administrator can run instead.
 fn print(settings: &Settings) -> Result<ExitStatus, ExitError> {
     let store = connect::open_store(settings, OpenMode::Look)?;
-    match store.set_up_script() {
+    match store.admin().set_up_script() {
         Some(script) => output::print(&script)?,
         None => log_warn!(
             NothingToShow,
@@ -117,7 +117,7 @@ fn assign_id(
     let (key, lease) = (Key::store_id(store.identity()), acquire::new_id()?);
     let claim = acquire::plain_request(lease, acquire::effective_ttl(settings.ttl(None)?.value, store), WaitMode::None);
     while keep_waiting() {
-        let found = connect::retry(settings, store, || StoredId::read(store, None))?;
+        let found = connect::retry(settings, store, || StoredId::read(store, Cx::default(), None))?;
         found.check_agreement(store)?;
         if let Some(wanted) = &settings.store_id {
             found.check_no_other(store, wanted)?;
@@ -125,14 +125,14 @@ fn assign_id(
         if let Some(pause) = found.copies.iter().flatten().next() {
             // A node may be new.
             if found.copies.iter().any(Option::is_none) {
-                connect::retry(settings, store, || store.pause(&key, pause, None))?;
+                connect::retry(settings, store, || store.edit(Cx::default(), &key, &Edit::pause(pause.clone())))?;
             }
             return Ok(Some(found.id().unwrap_or_default().to_owned()));
         }
         // Only one client gets the key, and only while the store has no id.
-        match connect::retry(settings, store, || store.acquire(&key, &claim, REQUEST_TIMEOUT))? {
-            AcquireResult::Granted(_) => {}
-            AcquireResult::Busy(holders, _)
+        match connect::retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), &key, &claim))? {
+            Decision::Granted(..) => {}
+            Decision::Busy(holders, _)
                 if holders.iter().any(|it| it.pause.as_deref().is_some_and(|it| it != key.as_str())) =>
             {
                 let message = format!(
@@ -153,7 +153,9 @@ fn assign_id(
         let info = config::info(None, Some(id.clone()));
         let pause =
             Pause { lease: acquire::new_id()?, since: store.now(), pattern: key.as_str().into(), left: LIFE, info };
-        connect::retry(settings, store, || store.pause(&key, &pause, Some(lease)))?;
+        connect::retry(settings, store, || {
+            store.edit(Cx::default(), &key, &Edit::Pause { pause: pause.clone(), instead_of: Some(lease) })
+        })?;
         return Ok(Some(id));
     }
     Ok(None)

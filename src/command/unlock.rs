@@ -17,7 +17,7 @@ use crate::job::JobState;
 use crate::model::{Holder, Key, LeaseId, Record, Waiter};
 use crate::os::clock::BootInstant;
 use crate::output::{self, Level, Line, Stream, Terminal, live};
-use crate::store::{OpenMode, Store, WaitFor};
+use crate::store::{Cx, Edit, OpenMode, Store, WaitFor};
 use crate::view::messages;
 
 /// How long to wait for a holder to stop if its lease does not expire. This is longer than any sensible `--kill-after`.
@@ -90,7 +90,10 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     };
     let time_left = selected.iter().filter_map(end).map(|end| end.since(store.now())).max();
     let wait = wait.or(time_left).unwrap_or(STOP_TIMEOUT);
-    let unlocked = connect::retry(settings, &*store, || store.revoke(&key, &leases, unlock.force, &by))?;
+    let unlocked = connect::retry(settings, &*store, || {
+        store.edit(Cx::default(), &key, &Edit::Revoke { leases: leases.to_vec(), force: unlock.force, by: by.clone() })
+    })?
+    .unlocked;
     if unlocked.told == 0 || wait_for_end(settings, &*store, &key, &leases, wait)? {
         log_info!(Unlocked, "'{key}' was unlocked");
         if by_script && unlock.yes {
@@ -143,7 +146,11 @@ fn remove_waiter(
         }
     }
     let by = config::operator(unlock.note.clone());
-    if connect::retry(settings, store, || store.remove_waiter(key, waiter.lease, &by))? {
+    if connect::retry(settings, store, || {
+        store.edit(Cx::default(), key, &Edit::RemoveWaiter { waiter: waiter.lease, by: by.clone() })
+    })?
+    .has_effect
+    {
         log_info!(Unlocked, "{who} was removed from the queue of '{key}'");
         return Ok(ExitStatus::OK);
     }
@@ -177,7 +184,7 @@ fn wait_for_end(
             live::draw(Stream::Stderr, &[Line::from(line)]);
         }
         let timeout = if is_live { left.min(TICK) } else { left };
-        connect::retry(settings, store, || store.await_change(key, &condition, Some(timeout)))?;
+        connect::retry(settings, store, || store.wait(key, &condition, Some(timeout)))?;
     };
     let is_free = wait_until_free();
     live::wipe();

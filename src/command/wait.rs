@@ -17,7 +17,7 @@ use crate::os::clock::BootInstant;
 use crate::run::lease::own_script::OwnScript;
 use crate::run::lease::prepare::prepare;
 use crate::run::lease::{enclosing_run, wait_progress};
-use crate::store::{ErrorKind, OpenMode, Store, StoreError};
+use crate::store::{Cx, ErrorKind, OpenMode, Store, StoreError};
 use crate::view::follow::{Update, follow};
 use crate::view::key_filter::KeyFilter;
 use crate::view::messages;
@@ -72,7 +72,7 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
         _ => {
             // A store that has lost its data meanwhile has no holders, too.
             if limit.has_waited() {
-                connect::check_id(settings, &*store, filter.single())?;
+                connect::check_id(settings, &*store, Cx::default(), filter.single())?;
             }
             return Ok(ExitStatus::OK);
         }
@@ -123,13 +123,13 @@ struct FreeKey {
 impl FreeKey {
     /// Starts to follow the key, unless the store has no spare connections.
     fn start_following(&mut self) -> Result<(), StoreError> {
-        if self.store.has_spare_connections()? {
+        if self.store.connections().has_spare_connections()? {
             let (sender, updates) = mpsc::sync_channel(1);
             follow(&self.settings, self.filter.clone(), move |update| sender.send(update).is_ok())
                 .map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot start a thread: {error}")))?;
             self.await_update(&updates)?;
             // Other waiters may have started at the same time.
-            if self.store.has_spare_connections()? {
+            if self.store.connections().has_spare_connections()? {
                 self.updates = Some(updates);
             }
         }
@@ -164,11 +164,11 @@ impl Goal for FreeKey {
         None
     }
 
-    fn try_once(&mut self, _: Duration) -> Result<TryResult<()>, StoreError> {
+    fn try_once(&mut self, cx: Cx, _: Duration) -> Result<TryResult<()>, StoreError> {
         let started = BootInstant::now();
         let (mut records, now) = match self.announced.take() {
             Some(announced) => announced,
-            None => (self.filter.read(&*self.store)?.complete()?, self.store.now()),
+            None => (self.filter.read(&*self.store, cx)?.complete()?, self.store.now()),
         };
         self.took = BootInstant::now().since(started);
         self.filter.retain_shown(&mut records);
@@ -184,7 +184,7 @@ impl Goal for FreeKey {
 
     fn watch(&mut self) -> Result<(), StoreError> {
         if self.is_crowded {
-            self.store.close();
+            self.store.connections().close();
             backoff(POLL_INTERVAL.max(wait::relief(self.took)));
             return Ok(());
         }

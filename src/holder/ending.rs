@@ -19,7 +19,7 @@ impl Lease {
     /// that `--once-per` needs, it is tried for the whole ttl.
     pub fn release(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
         let released = self.end(ending, false);
-        self.store.close();
+        self.store.connections().close();
         released
     }
 

@@ -11,11 +11,11 @@ use crate::codes::{log_info, log_warn};
 use crate::events::event::Event;
 use crate::events::event_loop::EventSender;
 use crate::events::joint_deadline::LeaseNumber;
-use crate::model::{JobNote, Key, LeaseId, LevelId, LevelState, Mark, OwnerInfo, Timestamp, next_span};
+use crate::model::{Key, LeaseId, LevelId, LevelState, Mark, OwnerInfo, Timestamp, next_span};
 use crate::os::clock::{BootInstant, Deadline};
 use crate::os::mutex::lock;
 use crate::os::sys;
-use crate::store::{Store, WaitFor};
+use crate::store::{Cx, Edit, Store, WaitFor};
 
 /// The delay before dlock watches the store for an unlock. Shorter commands do not need that connection.
 const WATCH_DELAY: Duration = Duration::from_millis(500);
@@ -123,11 +123,8 @@ impl Heartbeat {
         let mut has_warned = false;
         let mut mark_due = next_span(host_time().reading().before(BootInstant::now().since(self.held_since)));
         loop {
-            let woken = self.store.await_change(
-                &self.key,
-                &WaitFor::Hold(self.level),
-                Some(mark_due.since(host_time().reading())),
-            );
+            let woken =
+                self.store.wait(&self.key, &WaitFor::Hold(self.level), Some(mark_due.since(host_time().reading())));
             if self.state.is_ending.load(Ordering::Relaxed) {
                 return;
             }
@@ -160,7 +157,7 @@ impl Heartbeat {
 
     /// Notes that the holder is alive. That only dates its death in the history, so an error does not end the lease.
     fn mark_alive(&self, now: Timestamp) {
-        if let Err(error) = self.store.note_job(&self.key, &JobNote::Mark(Mark::alive_at(now)), REQUEST_TIMEOUT) {
+        if let Err(error) = self.store.edit(Cx::within(REQUEST_TIMEOUT), &self.key, &Edit::mark(Mark::alive_at(now))) {
             log_info!(NotNotified, "cannot note that the holder of '{}' is alive: {error}", self.key);
         }
     }
@@ -201,7 +198,7 @@ impl Heartbeat {
             return thread::sleep(next.left());
         }
         let watched_since = BootInstant::now();
-        match self.store.await_change(&self.key, &WaitFor::Hold(self.level), Some(next.left())) {
+        match self.store.wait(&self.key, &WaitFor::Hold(self.level), Some(next.left())) {
             Err(error) if error.is_temporary() && BootInstant::now().since(watched_since) > WATCH_DELAY => {}
             Err(error) => {
                 if !error.is_temporary() {

@@ -161,7 +161,7 @@ pub(crate) fn gave_up_on(error: StoreError, timeout: Duration) -> StoreError {
 #[must_use]
 pub fn timed_out(error: &StoreError, timeout: Duration) -> StoreError {
     let message = format!("{error}; gave up after {}", humantime::format_duration(timeout));
-    StoreError { words: message, ..error.clone() }
+    StoreError { message, ..error.clone() }
 }
 
 /// Sleeps between half of `max` and all of it. The time is random, so that many clients do not retry at once.
@@ -233,7 +233,7 @@ impl Lease {
     /// # Errors
     /// [`StoreError`] if the store cannot create it.
     pub fn sign_of_life(&self) -> Result<Option<OwnedFd>, StoreError> {
-        self.store.sign_of_life(self.level)
+        self.store.connections().sign_of_life(self.level)
     }
 
     /// Starts a thread that keeps the lease and reports its loss or revocation to `events`.

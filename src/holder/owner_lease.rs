@@ -13,7 +13,7 @@ use crate::events::joint_deadline::LeaseNumber;
 use crate::model::{Grant, Holder, Key, LevelId, Renewed};
 use crate::os::clock::{BootInstant, Deadline};
 use crate::os::signal;
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Store, StoreError};
 
 /// The renewal of an owner's level. It ends when this is dropped.
 pub(super) struct OwnerRenewal {
@@ -31,7 +31,7 @@ impl Lease {
         timeout: Duration,
     ) -> Result<Option<Self>, StoreError> {
         let (id, sent) = (holder.lease, BootInstant::now());
-        let Renewed::Until(_) = store.renew(key, id, ttl, timeout)? else { return Ok(None) };
+        let Renewed::Until(_) = store.renew(Cx::within(timeout), key, id, ttl)?.result else { return Ok(None) };
         Ok(Some(Self {
             store: Arc::clone(store),
             key: key.clone(),
@@ -90,5 +90,5 @@ fn renew(
     own_ttl: Duration,
 ) -> Result<Renewed, StoreError> {
     let key = key.clone();
-    send_briefly(store, own_ttl, RELEASE_TIMEOUT, move |store, within| store.renew(&key, level, ttl, within))
+    send_briefly(store, own_ttl, RELEASE_TIMEOUT, move |store, cx| Ok(store.renew(cx, &key, level, ttl)?.result))
 }

@@ -10,15 +10,17 @@ use crate::codes::log_info;
 use crate::model::{
     AcquireRequest, Event, EventKind, Grant, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Timestamp, matches,
 };
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Edit, Query, Store, StoreError};
 
 /// Returns the pauses that are in force.
 ///
 /// # Errors
 /// [`StoreError`] if the store does not answer.
 pub fn list(store: &dyn Store) -> Result<Vec<Pause>, StoreError> {
-    let mut pauses: Vec<Pause> =
-        store.inspect_all_pauses()?.iter().flat_map(|list| in_force(store, Some(list))).collect();
+    let mut pauses = Vec::new();
+    for copy in store.read(Cx::default(), Query::Copies { key: &Key::pauses(), beside: None })? {
+        pauses.extend(in_force(store, copy?.as_ref()));
+    }
     pauses.sort_by_key(|pause| (pause.since, pause.lease));
     pauses.dedup_by_key(|pause| pause.lease);
     Ok(pauses)
@@ -42,7 +44,7 @@ pub(super) fn heed(
     if !grant.may_be_paused || request.level != request.lease || request.terms().ignore_pause {
         return Ok(false);
     }
-    let is_paused = apply(store, key, Some(request.level))?;
+    let is_paused = apply(store, Cx::default(), key, Some(request.level))?;
     grant.may_be_paused = is_paused.is_none();
     Ok(is_paused.unwrap_or_default())
 }
@@ -54,9 +56,15 @@ pub(super) fn heed(
 ///
 /// # Errors
 /// [`StoreError`]: it is unknown whether the key is paused.
-pub(crate) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId>) -> Result<Option<bool>, StoreError> {
+pub(crate) fn apply(
+    store: &dyn Store,
+    cx: Cx,
+    key: &Key,
+    mut instead_of: Option<LevelId>,
+) -> Result<Option<bool>, StoreError> {
     let read = || {
-        let mut pauses = in_force(store, store.inspect_pauses(key)?.as_ref());
+        let list = store.read_one(cx, Query::Copies { key: &Key::pauses(), beside: Some(key) })?;
+        let mut pauses = in_force(store, list.as_ref());
         pauses.retain(|pause| matches(&pause.pattern, key));
         // After the first one, other clients rely on the record. This process may die before the next.
         pauses.sort_by_key(|pause| Reverse(pause.left));
@@ -70,7 +78,8 @@ pub(crate) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId
             return Ok(None);
         }
     };
-    let record = || store.inspect_head(key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
+    let record =
+        || store.read_one(cx, Query::Head(key)).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
     let before = record()?;
     // A grant knows better than the record whether it may have missed a pause.
     if instead_of.is_none() && !before.may_miss_pauses() {
@@ -82,7 +91,7 @@ pub(crate) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId
         listed.iter().find(|pause| !applied.contains(&pause.lease) && !before.was_resumed(pause.lease))
     {
         let info = OwnerInfo { is_unfinished_pause: false, ..pause.info.clone() };
-        store.pause(key, &Pause { info, ..pause.clone() }, instead_of.take())?;
+        store.edit(cx, key, &Edit::Pause { pause: Pause { info, ..pause.clone() }, instead_of: instead_of.take() })?;
         applied.push(pause.lease);
         listed = read()?;
     }
@@ -95,7 +104,7 @@ pub(crate) fn apply(store: &dyn Store, key: &Key, mut instead_of: Option<LevelId
         listed.iter().all(|pause| pause.lease != *lease) || resumed_at(&after, *lease) > resumed_at(&before, *lease)
     });
     if !applied.is_empty() {
-        store.revoke(key, &applied, true, &OwnerInfo::default())?;
+        store.edit(cx, key, &Edit::resume(applied, OwnerInfo::default()))?;
     }
     Ok(Some(true))
 }

@@ -9,7 +9,7 @@ use super::{REQUEST_TIMEOUT, retry_on};
 use crate::model::{CommandExit, Key, LevelId, Released};
 use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::store::{Cx, ErrorKind, Store, StoreError};
 
 /// Releases a level of a lease, which may have been acquired by another process.
 ///
@@ -24,7 +24,7 @@ pub fn release(
 ) -> Result<Released, StoreError> {
     let mut earlier: Option<StoreError> = None;
     let answer = retry_on(store, timeout, || {
-        store.release(key, level, ending.cloned(), timeout.min(REQUEST_TIMEOUT)).inspect_err(|error| {
+        store.release(Cx::within(timeout.min(REQUEST_TIMEOUT)), key, level, ending).inspect_err(|error| {
             let maybe_done = error.maybe_done || earlier.as_ref().is_some_and(|earlier| earlier.maybe_done);
             earlier = Some(StoreError { maybe_done, ..error.clone() });
         })
@@ -43,7 +43,7 @@ pub(crate) fn release_until(
     // After a signal, dlock has to write its report before it is forced to exit.
     let deadline = &|| BootInstant::now().after(forced_exit::time_left());
     let (own_key, exit) = (key.clone(), ending.cloned());
-    let try_once = move |store: &dyn Store, within| store.release(&own_key, level, exit.clone(), within);
+    let try_once = move |store: &dyn Store, cx: Cx| store.release(cx, &own_key, level, exit.as_ref());
     let request = Request { store, limits, deadline, renews: None };
     let Reply { answer, earlier, is_late, .. } = request.send(try_once.clone())?;
     let mut answers = Answers { last: answer, earlier };

@@ -11,8 +11,7 @@ use super::request::{Reply, Request};
 use crate::events::event::NOT_IN_TIME;
 use crate::model::{Key, LevelId, Renewed};
 use crate::os::clock::{self, BootInstant, Deadline, jitter};
-use crate::os::send_time;
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Renewal, Store, StoreError};
 
 /// Why a lease was not renewed.
 #[derive(Debug)]
@@ -110,14 +109,11 @@ impl Renewals {
             return Err(Loss::Lost(NOT_IN_TIME.into()));
         }
         let deadline = &|| if is_ending() { began } else { stop_at };
-        let (own_key, ttl, writes) = (key.clone(), self.ttl, send_time::Writes::default());
-        let try_once = move |store: &dyn Store, within| {
-            let (renewed, counts_from) = send_time::of(&writes, || store.renew(&own_key, level, ttl, within));
-            Ok((renewed?, counts_from))
-        };
+        let (own_key, ttl) = (key.clone(), self.ttl);
+        let try_once = move |store: &dyn Store, cx: Cx| store.renew(cx, &own_key, level, ttl);
         let limits = RequestLimits::of_renewal(ttl, self.answered_after, self.usual_latency);
         match (Request { store, limits, deadline, renews: Some(key) }).send(try_once) {
-            Ok(Reply { answer: (Renewed::Until(_), counts_from), sent, .. }) => {
+            Ok(Reply { answer: Renewal { result: Renewed::Until(_), counts_from }, sent, .. }) => {
                 let now = BootInstant::now();
                 self.usual_latency = now.since(sent.min(counts_from)).min(self.latency());
                 self.durations = [self.latency(), now.since(began)];
@@ -128,8 +124,8 @@ impl Renewals {
                 Ok(self.deadline)
             }
             _ if is_ending() => Err(Loss::Released),
-            Ok(Reply { answer: (Renewed::Revoked, _), .. }) => Err(Loss::Revoked),
-            Ok(Reply { answer: (Renewed::NotYours, _), .. }) => {
+            Ok(Reply { answer: Renewal { result: Renewed::Revoked, .. }, .. }) => Err(Loss::Revoked),
+            Ok(Reply { answer: Renewal { result: Renewed::NotYours, .. }, .. }) => {
                 Err(Loss::Lost(format!("{} no longer has this lease", store.describe())))
             }
             Err(error) => {

@@ -9,9 +9,8 @@ use super::tries::{MIN_TIMEOUT, Role, Step, Tries};
 use crate::codes::log_info;
 use crate::model::Key;
 use crate::os::clock::BootInstant;
-use crate::os::overtime::{self, Overtime};
 use crate::os::tasks::Tasks;
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::store::{Cx, ErrorKind, Hedges, Store, StoreError};
 
 /// A request that may be repeated.
 pub(super) struct Request<'a> {
@@ -29,7 +28,7 @@ pub(crate) fn send_briefly<T: Send + 'static>(
     store: &Arc<dyn Store>,
     ttl: Duration,
     timeout: Duration,
-    try_once: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
+    try_once: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + Sync + 'static,
 ) -> Result<T, StoreError> {
     let limits = RequestLimits::brief(ttl, timeout.max(release_time(ttl)), timeout);
     let deadline = &|| BootInstant::since_boot(Duration::MAX);
@@ -65,10 +64,21 @@ struct Errors {
 }
 
 impl Request<'_> {
-    /// Sends tries until one is answered or the time is over. `try_once` gets its timeout.
+    /// Sends tries until one is answered or the time is over.
     pub(super) fn send<T: Send + 'static>(
         &self,
-        try_once: impl Fn(&dyn Store, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
+        try_once: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + Sync + 'static,
+    ) -> Result<Reply<T>, StoreError> {
+        let hedges = Arc::new(Hedges::new(self.limits.slow, self.renews.is_some()));
+        let reply = self.send_tries(&hedges, try_once);
+        hedges.abandon();
+        reply
+    }
+
+    fn send_tries<T: Send + 'static>(
+        &self,
+        hedges: &Arc<Hedges>,
+        try_once: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + Sync + 'static,
     ) -> Result<Reply<T>, StoreError> {
         let try_once = Arc::new(try_once);
         let began = BootInstant::now();
@@ -76,7 +86,6 @@ impl Request<'_> {
         let mut tries = Tries::new(self.limits, began);
         let tasks = Tasks::new();
         let mut errors = Errors::default();
-        let overtime = Overtime::new(self.limits.slow);
         loop {
             let wake = match tries.step(BootInstant::now(), (self.deadline)(), self.store.connections().retry_after()) {
                 Step::Send { until, role } => {
@@ -84,18 +93,19 @@ impl Request<'_> {
                         self.log(&self.silence());
                         self.store.connections().reconnect_elsewhere();
                     }
-                    let overtime = (role == Role::ShortHedge).then(|| overtime.clone());
-                    let run = |until: BootInstant, overtime| {
-                        let (store, try_once, sent) =
-                            (Arc::clone(self.store), Arc::clone(&try_once), BootInstant::now());
+                    let run = |until: BootInstant, is_short_hedge| {
+                        let (store, try_once, hedges) =
+                            (Arc::clone(self.store), Arc::clone(&try_once), Arc::clone(hedges));
+                        let sent = BootInstant::now();
                         move || {
-                            let result = overtime::apply(overtime, || try_once(&*store, until.left()));
+                            let cx = Cx { hedges: Some(&hedges), is_short_hedge, ..Cx::within(until.left()) };
+                            let result = try_once(&*store, cx);
                             Ended { sent, until, role, result }
                         }
                     };
                     // Without a thread, the try ends when it is overdue.
-                    if !has_connections || tasks.start("request", run(until, overtime)).is_err() {
-                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)), None)());
+                    if !has_connections || tasks.start("request", run(until, role == Role::ShortHedge)).is_err() {
+                        tasks.add(run(until.min(BootInstant::now().after(self.limits.overdue)), false)());
                     }
                     BootInstant::now()
                 }

@@ -12,10 +12,13 @@ use super::{
 pub enum Decision {
     /// The caller holds the key. In the mode of slots, it has this slot, unless an older version has granted its lease.
     Granted(Grant, Option<u32>),
-    /// The caller is in the queue, behind these leases of keepers. One may be that of its own script.
-    ///
-    /// `None` if the answer of the store does not name them.
-    Queued(Option<Vec<Holder>>),
+    /// The caller is in the queue.
+    Queued {
+        /// The number of waiters ahead of it, as far as the store knows.
+        place: usize,
+        /// The leases of keepers, of which one may be that of its own script. `None` if the answer does not name them.
+        kept: Option<Vec<Holder>>,
+    },
     /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
     Busy(Vec<Holder>, usize),
     /// The request does not fit the key or the lease to re-enter.
@@ -29,7 +32,7 @@ impl Decision {
     pub(crate) fn new(result: AcquireResult, slot: Option<u32>, obstacle: Option<Obstacle>) -> Self {
         match (result, obstacle) {
             (AcquireResult::Granted(grant), _) => Self::Granted(grant, slot),
-            (AcquireResult::Queued(_), _) => Self::Queued(None),
+            (AcquireResult::Queued(place), _) => Self::Queued { place, kept: None },
             (AcquireResult::Busy(holders, waiting), _) => Self::Busy(holders, waiting),
             (AcquireResult::Refused(Refusal::Lost), Some(obstacle)) => Self::Obstructed(obstacle),
             (AcquireResult::Refused(refusal), _) => Self::Refused(refusal),
@@ -65,7 +68,7 @@ impl Record {
     }
 
     /// Completes the result that this record has just given to a request.
-    pub(crate) fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
+    pub fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
         let slot = self.hold(request.lease).and_then(|holder| match holder.mode {
             // An enclosing run has the whole key.
             Mode::Exclusive => Some(1),
@@ -73,7 +76,7 @@ impl Record {
         });
         let obstacle = match result {
             AcquireResult::Refused(Refusal::Lost) => self.obstacle(request),
-            AcquireResult::Queued(_) => return Decision::Queued(Some(self.kept_leases())),
+            AcquireResult::Queued(place) => return Decision::Queued { place, kept: Some(self.kept_leases()) },
             _ => None,
         };
         Decision::new(result, slot, obstacle)

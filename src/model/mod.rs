@@ -45,7 +45,7 @@ mod turns;
 mod unlock;
 
 pub(crate) use self::death::next_span;
-pub(crate) use self::decision::Decision;
+pub use self::decision::Decision;
 pub(crate) use self::dismissal::{Dismissal, Dismissed};
 pub(crate) use self::event_log::EventBatch;
 pub use self::event_log::EventLog;
@@ -55,7 +55,8 @@ pub(crate) use self::host_report::HostReport;
 pub(crate) use self::host_time::HostTime;
 pub(crate) use self::id::hex;
 pub use self::id::{Fence, InvalidLeaseId, LeaseId, LevelId};
-pub(crate) use self::job_note::{JobNote, MissedTimes, Starts};
+pub use self::job_note::JobNote;
+pub(crate) use self::job_note::{MissedTimes, Starts};
 pub use self::key::{Key, KeyError};
 pub use self::lazy::Lazy;
 pub use self::lock::MAX_CLOCK_SKEW;

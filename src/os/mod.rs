@@ -6,18 +6,15 @@ pub mod clock;
 pub(crate) mod enclosing_runs;
 pub(crate) mod forced_exit;
 pub(crate) mod mutex;
-pub(crate) mod overtime;
 pub mod process;
 pub(crate) mod progress;
 pub(crate) mod run_output;
-pub(crate) mod send_time;
 pub mod signal;
 #[cfg(test)]
 pub(crate) mod simulated_time;
 pub mod stdio;
 pub mod sys;
 pub(crate) mod tasks;
-pub(crate) mod time_limit;
 mod time_source;
 pub(crate) mod timer;
 pub mod user_file;

@@ -61,10 +61,8 @@ pub(super) fn await_child(span: Duration) {
 }
 
 fn give_way(sleep: Sleep) {
-    // All tasks share one thread, but not its variables.
     #[expect(deprecated, reason = "the code that sleeps does not know of the simulation, and so has no scope")]
-    let give_way = || super::send_time::suspend(|| generator::yield_with(sleep));
-    super::time_limit::apply(None, || super::tasks::with_flag(None, || super::overtime::apply(None, give_way)));
+    generator::yield_with(sleep);
 }
 
 /// Starts a task once the running one sleeps.

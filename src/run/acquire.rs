@@ -12,7 +12,7 @@ use super::{Plan, Run, Supervision, advice, lints};
 use crate::connect::retry;
 use crate::job::{JobState, Replacement, Stage};
 use crate::model::SkipReason;
-use crate::store::Store;
+use crate::store::{Cx, Query, Store};
 
 impl Run<'_> {
     /// Adds the leases of the run to its set.
@@ -41,8 +41,7 @@ impl Run<'_> {
             // From now on, this is a run of the key that it has got.
             self.plan.options.request.key = pool.acquire(&mut acquisition, &mut self.leases)?;
         } else if let Some(busy) = acquisition.acquire_all(&mut self.leases)? {
-            let limit = self.supervision.limit;
-            return Err(limit.in_spare_time(|| self.give_up(busy)));
+            return Err(self.give_up(busy));
         }
         self.report.set_leases(&self.plan.options.request.key, &self.leases);
         Ok(())
@@ -53,7 +52,7 @@ impl Run<'_> {
         // `dlock guard` has a store of its own.
         let Some(lease) = self.plan.enclosing.named().filter(|_| self.plan.may_outlive) else { return Ok(()) };
         let (keys, terms) = (self.plan.keys(), self.plan.options.request.requester.terms.clone());
-        let read = move |store: &dyn Store| own_script::key_of(store, &keys, lease, &terms);
+        let read = move |store: &dyn Store, cx: Cx| own_script::key_of(store, cx, &keys, lease, &terms);
         if let Some(key) = self.supervision.preparation(&self.store).read(read)?.flatten() {
             self.plan.join_script(&*self.store, &key, lease)?;
         }
@@ -66,11 +65,11 @@ impl Run<'_> {
             return Ok(());
         }
         let key = self.plan.options.request.key.clone();
-        let read = move |store: &dyn Store| store.inspect_head(&key);
+        let read = move |store: &dyn Store, cx: Cx| store.read_one(cx, Query::Head(&key));
         let store = &*self.store;
         let record = match self.supervision.preparation(&self.store).read(read.clone())? {
             Some(record) => record,
-            None if self.plan.catch_up.is_some() => retry(&self.plan.settings, store, || read(store))?,
+            None if self.plan.catch_up.is_some() => retry(&self.plan.settings, store, || read(store, Cx::default()))?,
             None => return Ok(()),
         };
         self.plan.find_job(record.as_ref())?;
@@ -82,7 +81,7 @@ impl Run<'_> {
             }
             return Ok(());
         };
-        match job.check_without_key(Ok(record), Stage::Early, request, store, self.report) {
+        match job.check_without_key(Ok(record), Stage::Early, request, store, Cx::default(), self.report) {
             Err(Stop::Skip(skip)) if self.plan.repeats && skip.reason == SkipReason::Done => {
                 self.plan.leave_schedule();
                 Ok(())
@@ -111,6 +110,7 @@ impl Run<'_> {
     /// Skips the run because a key is still taken, or because the job does not need it any more.
     fn give_up(&mut self, Busy { options, mut taken, turn }: Busy) -> Stop {
         let store = &*self.store;
+        let cx = self.supervision.limit.last_requests();
         let main = &self.plan.options.request;
         let has_waited = main.limits.wait != Some(Duration::ZERO);
         // The job may have succeeded during the wait. Or an attempt has begun since the first check, and the host wants its turn.
@@ -119,9 +119,9 @@ impl Run<'_> {
         {
             let record = match taken.record.take() {
                 Some(record) if record.key == main.key => Ok(Some(*record)),
-                _ => store.inspect_head(&main.key),
+                _ => store.read_one(cx, Query::Head(&main.key)),
             };
-            if let Err(stop) = job.check_without_key(record, Stage::Refused, main, store, self.report) {
+            if let Err(stop) = job.check_without_key(record, Stage::Refused, main, store, cx, self.report) {
                 return stop;
             }
         }

@@ -3,6 +3,7 @@
 use super::lease::stop::Stop;
 use super::{Plan, Run, confirm};
 use crate::connect;
+use crate::store::Cx;
 
 impl Run<'_> {
     /// Ends the run if something has happened during the wait that skips it.
@@ -11,7 +12,7 @@ impl Run<'_> {
         if self.supervision.limit.has_waited() {
             // The store may have lost its data.
             for lease in self.leases.iter() {
-                connect::check_id(settings, &*self.store, Some(lease.key()))?;
+                connect::check_id(settings, &*self.store, Cx::default(), Some(lease.key()))?;
             }
         }
         if let Some(job) = job {

@@ -14,8 +14,8 @@ use crate::config::settings::Settings;
 use crate::connect::retry;
 use crate::exit::{Code, ExitError};
 use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
-use crate::model::{AcquireRequest, AcquireResult, Key, Terms};
-use crate::store::{Store, StoreError};
+use crate::model::{AcquireRequest, Decision, Key, Terms};
+use crate::store::{Cx, Store, StoreError};
 
 /// Returns the build number of a run that takes a further key after its main key.
 pub(super) fn tentative_number(plan: &RunOptions) -> Option<u64> {
@@ -85,9 +85,10 @@ fn enter_and_leave(
     key: &Key,
     entry: &AcquireRequest,
 ) -> Result<bool, StoreError> {
-    let AcquireResult::Granted(_) = retry(settings, store, || store.acquire(key, entry, REQUEST_TIMEOUT))? else {
+    let Decision::Granted(..) = retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), key, entry))?
+    else {
         return Ok(false);
     };
-    retry(settings, store, || store.release(key, entry.level, None, REQUEST_TIMEOUT))?;
+    retry(settings, store, || store.release(Cx::within(REQUEST_TIMEOUT), key, entry.level, None))?;
     Ok(true)
 }

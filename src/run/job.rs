@@ -17,7 +17,7 @@ use crate::job::{
     programs,
 };
 use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
-use crate::store::{Inspected, Store, StoreError};
+use crate::store::{Cx, Edit, Inspected, Store, StoreError};
 
 /// How long a run may take to take back an attempt whose command does not start.
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -108,10 +108,11 @@ impl Job {
         stage: Stage,
         options: &RequestOptions,
         store: &dyn Store,
+        cx: Cx,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
-        match record.and_then(|record| self.carry_out(options, store, record, stage)) {
-            Ok(checked) => self.conclude(checked, options, store, report),
+        match record.and_then(|record| self.carry_out(options, store, cx, record, stage)) {
+            Ok(checked) => self.conclude(checked, options, store, cx, report),
             Err(error) => {
                 log_info!(Retry, "cannot check whether '{}' has succeeded: {error}", self.key);
                 Ok(())
@@ -126,16 +127,16 @@ impl Job {
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
-        let check = || self.carry_out(options, store, store.inspect_head(&options.key)?, Stage::Holding);
+        let check = || self.carry_out(options, store, Cx::default(), store.inspect_head(&options.key)?, Stage::Holding);
         let checked = holder::retry_on(store, options.limits.store, check)?;
-        self.conclude(checked, options, store, report)
+        self.conclude(checked, options, store, Cx::default(), report)
     }
 
     /// Returns both clocks. A store may tell its time only together with a record.
-    pub(super) fn clocks(&self, store: &dyn Store, has_record: bool) -> Result<Clocks, StoreError> {
+    pub(super) fn clocks(&self, store: &dyn Store, cx: Cx, has_record: bool) -> Result<Clocks, StoreError> {
         let is_scheduled = matches!(self.line.rule, Rule::Scheduled(_));
-        let store_time = if !has_record && is_scheduled { store.ask_clock()? } else { store.now() };
-        Ok(Clocks { host: host_time(), store: store_time, grain: store.clock_grain() })
+        let store_time = if !has_record && is_scheduled { store.clock(cx)? } else { store.now() };
+        Ok(Clocks { host: host_time(), store: store_time, grain: store.connections().clock_grain() })
     }
 
     /// Decides by this record, and carries out the writes and the warnings.
@@ -143,10 +144,11 @@ impl Job {
         &mut self,
         options: &RequestOptions,
         store: &dyn Store,
+        cx: Cx,
         record: Option<Record>,
         stage: Stage,
     ) -> Result<Checked, StoreError> {
-        let clocks = self.clocks(store, record.is_some())?;
+        let clocks = self.clocks(store, cx, record.is_some())?;
         let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
         let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
         let decision = check.decide();
@@ -159,21 +161,21 @@ impl Job {
             return Ok(Checked::Outdated);
         }
         if let Some(schedule) = &decision.writes.schedule {
-            store.set_schedule(&self.key, schedule)?;
+            store.edit(cx, &self.key, &Edit::SetSchedule(schedule.clone()))?;
         }
         self.is_checked = true;
         let messages = self.messages();
         for warning in decision.warnings {
             // In doubt, the user rather gets a warning twice.
-            if warning.once.is_none_or(|mark| self.raise(store, mark) != Some(false)) {
+            if warning.once.is_none_or(|mark| self.raise(store, cx, mark) != Some(false)) {
                 messages.warn(warning.problem, check);
             }
         }
         let Writes { excuse, late, death, ask, pass, .. } = decision.writes;
         for mark in [excuse, late, death, ask].into_iter().flatten() {
-            self.raise(store, mark);
+            self.raise(store, cx, mark);
         }
-        let passes = pass.is_some_and(|mark| self.raise(store, mark) == Some(true));
+        let passes = pass.is_some_and(|mark| self.raise(store, cx, mark) == Some(true));
         self.finding = self.finding.map(|finding| if passes { finding.passed(self.look, check) } else { finding });
         Ok(match if passes { Verdict::Skipped(Cause::Turn) } else { decision.verdict } {
             Verdict::Due => Checked::Due,
@@ -187,12 +189,12 @@ impl Job {
     }
 
     /// Raises a mark. Returns whether this run is the first to do so, or `None` if the store does not tell.
-    fn raise(&self, store: &dyn Store, mark: Mark) -> Option<bool> {
-        let raised = store.note_job(&self.key, &JobNote::Mark(mark), REQUEST_TIMEOUT);
+    fn raise(&self, store: &dyn Store, cx: Cx, mark: Mark) -> Option<bool> {
+        let raised = store.edit(cx.with_timeout(REQUEST_TIMEOUT), &self.key, &Edit::mark(mark));
         if let Err(error) = &raised {
             log_info!(NotNotified, "cannot leave a note for the next run of '{}': {error}", self.key);
         }
-        raised.ok()
+        raised.ok().map(|edited| edited.has_effect)
     }
 
     /// Reports the result of a check, and ends the run unless its job is due.
@@ -201,6 +203,7 @@ impl Job {
         checked: Checked,
         options: &RequestOptions,
         store: &dyn Store,
+        cx: Cx,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
         report.set_scheduled(self.occurrence.map(|occurrence| occurrence.time));
@@ -210,7 +213,7 @@ impl Job {
             Checked::Skipped(skip) => Err(Stop::Skip(skip)),
             Checked::Outdated => Err(Stop::Status(ExitStatus::OK)),
             Checked::WrongClock(error) => {
-                Trace::new(options, &SkipReason::Clock, None).write(store);
+                Trace::new(options, &SkipReason::Clock, None).write(store, cx);
                 Err(error.into())
             }
         }
@@ -259,8 +262,8 @@ impl Job {
         let Some(start) = &self.start else { return Ok(()) };
         let note = start_note(lease, start, start.starts.count);
         let key = self.key.clone();
-        let request = move |store: &dyn Store, within| store.note_job(&key, &note, within);
-        if !holder::send_briefly(lease.store(), lease.ttl(), options.limits.store, request)? {
+        let request = move |store: &dyn Store, cx: Cx| store.edit(cx, &key, &Edit::NoteJob(note.clone()));
+        if !holder::send_briefly(lease.store(), lease.ttl(), options.limits.store, request)?.has_effect {
             return Err(confirm::report_loss(&self.key, report));
         }
         self.messages().report_missed_times(start);
@@ -295,7 +298,7 @@ fn start_note(lease: &Lease, start: &Start, count: u32) -> JobNote {
 /// Takes a recorded attempt back, because its command does not start. If that fails, the attempt stays used.
 fn take_back(lease: &Lease, start: &Start) {
     let note = start_note(lease, start, start.starts.count - 1);
-    if let Err(error) = lease.store().note_job(lease.key(), &note, TAKE_BACK_TIMEOUT) {
+    if let Err(error) = lease.store().edit(Cx::within(TAKE_BACK_TIMEOUT), lease.key(), &Edit::NoteJob(note.clone())) {
         log_info!(
             NotNotified,
             "cannot take back the attempt of '{}', which counts although the command did not start: {error}",

@@ -7,9 +7,9 @@ use super::lease::stop::Stop;
 use crate::codes::log_info;
 use crate::config::lints::Lint;
 use crate::holder::REQUEST_TIMEOUT;
-use crate::model::{JobNote, Key, MarkName};
+use crate::model::{Key, MarkName};
 use crate::output::{self, Level};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Edit, Query, Store, StoreError};
 
 /// Prints the lints, even with `-q`, if stderr is a terminal or the line `is_check`. Returns those that are not printed.
 pub(crate) fn show(lints: Vec<Lint>, is_check: bool) -> Vec<Lint> {
@@ -27,21 +27,22 @@ pub(crate) fn show_once(lints: Vec<Lint>, key: &Key, preparation: &mut Preparati
     }
     let key = key.clone();
     // If the time is over, the next run warns.
-    if let Some(new) = preparation.read(move |store| raise_marks(&lints, &key, store))? {
+    if let Some(new) = preparation.read(move |store, cx| raise_marks(&lints, &key, store, cx))? {
         new.iter().for_each(print);
     }
     Ok(())
 }
 
 /// Returns the lints whose marks this run is the first to raise. A store that takes no write does not end the run here.
-fn raise_marks(lints: &[Lint], key: &Key, store: &dyn Store) -> Result<Vec<Lint>, StoreError> {
-    let record = store.inspect_head(key)?;
+fn raise_marks(lints: &[Lint], key: &Key, store: &dyn Store, cx: Cx) -> Result<Vec<Lint>, StoreError> {
+    let record = store.read_one(cx, Query::Head(key))?;
     let is_new = |lint: &&Lint| {
         let mark = MarkName::Slip(crc32fast::hash(lint.subject.as_bytes())).at(1);
         if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
             return false;
         }
-        store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).unwrap_or_else(|error| {
+        let raised = store.edit(cx.with_timeout(REQUEST_TIMEOUT), key, &Edit::mark(mark));
+        raised.map(|edited| edited.has_effect).unwrap_or_else(|error| {
             log_info!(NotNotified, "cannot leave a note for the next run of '{key}': {error}");
             // In doubt, the user rather gets a warning twice.
             true

@@ -91,10 +91,10 @@ impl Run<'_> {
             if !self.plan.options.also.is_empty() {
                 skip.trace_at(&self.plan.options.request);
             }
-            skip.announce(&*self.store);
+            skip.announce(&*self.store, self.supervision.limit.last_requests());
             if self.plan.pool.is_some() && self.leases.is_empty() {
                 // The threads that have watched the keys may keep the store from being dropped.
-                self.store.close();
+                self.store.connections().close();
             }
         }
         if let Err(stop) = &result {

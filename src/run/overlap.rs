@@ -125,7 +125,7 @@ fn release(mut leases: LeaseSet, success: &CommandExit) -> Result<(), String> {
         Ok(_) => {}
         Err(error) => result = Err(format!("cannot record that the command runs on: {error}")),
     });
-    leases.store().close();
+    leases.store().connections().close();
     result
 }
 

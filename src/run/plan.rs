@@ -16,7 +16,7 @@ use crate::exit::ExitError;
 use crate::job::programs::{checksum_with_paths, is_placeholder};
 use crate::job::{Finding, Rule};
 use crate::model::{Key, LeaseId, Record, Schedule};
-use crate::store::Store;
+use crate::store::{Cx, Store};
 
 /// What a run is going to do.
 pub(crate) struct Plan {
@@ -186,13 +186,15 @@ impl Plan {
     /// Finds the leases that the run would enter, and calls [`Self::refuse_nested_job`]. This is for a dry run, which has no wait.
     pub(super) fn resolve_nesting_for_dry_run(&mut self, store: &dyn Store) -> Result<(), ExitError> {
         for (key, lease) in self.enclosing_leases(store) {
-            if retry(&self.settings, store, || Fate::read(store, &key, lease))? == Fate::Finished {
+            if retry(&self.settings, store, || Fate::read(store, Cx::default(), &key, lease))? == Fate::Finished {
                 self.enclosing.forget(lease);
             }
         }
         if let Some(lease) = self.enclosing.named() {
             let (keys, terms) = (self.keys(), &self.options.request.requester.terms);
-            if let Some(key) = retry(&self.settings, store, || own_script::key_of(store, &keys, lease, terms))? {
+            if let Some(key) =
+                retry(&self.settings, store, || own_script::key_of(store, Cx::default(), &keys, lease, terms))?
+            {
                 self.join_script(store, &key, lease)?;
             }
         }

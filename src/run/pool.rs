@@ -132,7 +132,7 @@ impl KeyPool {
         let holders = messages::all_taken(if taken.is_empty() { std::slice::from_ref(&first) } else { taken });
         let message = format!("no key is free{}: {holders}{end}", messages::place(run.settings, store));
         run.report.set_holders(&first.holders, first.now);
-        let mut skip = run.limit.in_spare_time(|| Skip::busy(options, &first.holders, message));
+        let mut skip = Skip::busy(options, &first.holders, message);
         // The trace tells only of the first key.
         let is_paused = |key: &Key| TakenKey::find(taken, key).holders.iter().any(|holder| holder.pause.is_some());
         skip.reason = if self.keys.iter().all(is_paused) { SkipReason::Paused } else { SkipReason::Timeout };

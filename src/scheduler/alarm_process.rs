@@ -27,11 +27,11 @@ use crate::connect::retry;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{HostGroup, JobState, Message, Sent, Shortage};
-use crate::model::{AcquireResult, JobNote, Key, Timestamp, WaitMode};
+use crate::model::{Decision, Key, Timestamp, WaitMode};
 use crate::os::signal;
 use crate::output;
 use crate::run::lease::acquire::{effective_ttl, hidden_request, new_id};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Edit, Store, StoreError};
 use crate::view::many_keys::change_each;
 use crate::view::messages;
 
@@ -148,11 +148,11 @@ impl<'a> Sending<'a> {
             _ => Key::of_alarm(self.job.key.as_str().as_bytes()),
         };
         let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
-        let result = match retry(settings, store, || store.acquire(&lock, &request, REQUEST_TIMEOUT)) {
-            Ok(AcquireResult::Granted(_)) => {
+        let result = match retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), &lock, &request)) {
+            Ok(Decision::Granted(..)) => {
                 let result = self.send_unless_sent(store);
                 // The lease ends by itself, too.
-                let _ = store.release(&lock, request.level, None, REQUEST_TIMEOUT);
+                let _ = store.release(Cx::within(REQUEST_TIMEOUT), &lock, request.level, None);
                 result
             }
             Ok(_) => Ok(Delivery::Busy),
@@ -219,7 +219,7 @@ impl<'a> Sending<'a> {
     /// Raises the marks of the messages that were `sent`.
     fn note(&self, store: &dyn Store, sent: &[(Key, Sent)]) {
         let results = change_each(&self.jobs.settings, store, sent, &|key, sent| {
-            sent.marks().try_for_each(|mark| store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT).map(drop))
+            sent.marks().try_for_each(|mark| store.edit(Cx::within(REQUEST_TIMEOUT), key, &Edit::mark(mark)).map(drop))
         });
         results.into_iter().find_map(Result::err).inspect(|error| self.warn_of_repetition(error));
     }

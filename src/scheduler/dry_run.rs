@@ -100,7 +100,7 @@ fn ask_store(jobs: &Jobs, store: &dyn Store) -> Result<Table, ExitError> {
             table.push(row(job, &record.map_err(|error| about_record(&job.key, error))?, clocks));
         }
     }
-    retry(settings, store, || store.missing_setup())?;
+    retry(settings, store, || store.admin().missing_setup())?;
     Ok(table)
 }
 

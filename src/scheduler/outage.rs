@@ -74,8 +74,8 @@ impl FaultKind {
 
 /// Returns an error about the record of a job, with its key.
 pub(super) fn about_record(key: &Key, mut error: StoreError) -> ExitError {
-    if !error.is_temporary() && !error.words.contains(&format!("'{key}'")) {
-        error.words = format!("'{key}': {}", error.words);
+    if !error.is_temporary() && !error.message.contains(&format!("'{key}'")) {
+        error.message = format!("'{key}': {}", error.message);
     }
     error.into()
 }

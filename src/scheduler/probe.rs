@@ -19,10 +19,10 @@ use crate::connect::retry;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{Agenda, Clocks, Finding, JobState, Look, Notice, Poll, Polled, Poller, Repairs};
-use crate::model::{HostTime, JobNote, Key, MarkName, Record, Schedule};
+use crate::model::{HostTime, Key, MarkName, Record, Schedule};
 use crate::os::clock::jitter;
 use crate::output::{self, Level, tell};
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::store::{Cx, Edit, ErrorKind, Store, StoreError};
 
 /// A job for a probe.
 pub(super) struct Question<'a> {
@@ -141,7 +141,7 @@ impl<'a> Reading<'a> {
         let Self { jobs, store, parent } = self;
         // If it is the login that the store refuses, this is the only attempt at it.
         if health.was_refused
-            && let Err(error) = store.ask_clock()
+            && let Err(error) = store.clock(Cx::default())
             && error.kind() == ErrorKind::Refused
         {
             return Err(error.into());
@@ -278,15 +278,15 @@ impl<'a> Inspection<'a> {
     fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
         let key = &self.question.job.key;
         if let Some(schedule) = &self.repairs.schedule {
-            store.set_schedule(key, schedule)?;
+            store.edit(Cx::default(), key, &Edit::SetSchedule(schedule.clone()))?;
         }
         if let Some(dismissal) = &self.repairs.dismissal {
-            store.note_job(key, dismissal, REQUEST_TIMEOUT)?;
+            store.edit(Cx::within(REQUEST_TIMEOUT), key, &Edit::NoteJob(dismissal.clone()))?;
         }
         let needs_trial = self.question.had_fault && self.repairs.schedule.is_none();
         let trial = needs_trial.then(|| MarkName::WriteTest.at(store.now().micros()));
         if let Some(mark) = self.look.as_ref().and_then(|look| look.mark.clone()).or(trial) {
-            store.note_job(key, &JobNote::Mark(mark), REQUEST_TIMEOUT)?;
+            store.edit(Cx::within(REQUEST_TIMEOUT), key, &Edit::mark(mark))?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use crate::exit::{Code, ExitError};
 use crate::holder::host_time;
 use crate::job::Clocks;
 use crate::model::{Key, Record};
-use crate::store::{ErrorKind, OpenMode, Store, StoreError};
+use crate::store::{Cx, ErrorKind, OpenMode, Store, StoreError};
 
 /// How many records are in memory at once.
 pub(super) const KEYS_AT_ONCE: usize = 500;
@@ -22,7 +22,7 @@ pub(super) fn with_store<T>(
     settings.store.value = address;
     let store = open(&settings, OpenMode::Lock)?;
     let result = work(&*store);
-    store.close();
+    store.connections().close();
     result
 }
 
@@ -43,7 +43,7 @@ pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record
     let records = store.inspect_all(keys);
     if records.as_ref().map_or_else(is_refusal, |all| all.iter().all(|one| one.as_ref().is_err_and(is_refusal))) {
         // This needs no key, so it fails if it is the login that the store refuses.
-        store.ask_clock()?;
+        store.clock(Cx::default())?;
     }
     let records = match records {
         // Some stores refuse all keys for the sake of one.
@@ -56,9 +56,9 @@ pub(super) fn read(store: &dyn Store, keys: &[Key]) -> Result<(Vec<Result<Record
     }
     // A store may tell its time only together with a record.
     let has_record = records.iter().any(|record| matches!(record, Ok(Some(_))));
-    let now = if has_record || records.iter().all(Result::is_err) { store.now() } else { store.ask_clock()? };
+    let now = if has_record || records.iter().all(Result::is_err) { store.now() } else { store.clock(Cx::default())? };
     let or_new =
         |(key, record): (&Key, Result<Option<Record>, _>)| Ok(record?.unwrap_or_else(|| Record::new(key.clone())));
-    let clocks = Clocks { host: host_time(), store: now, grain: store.clock_grain() };
+    let clocks = Clocks { host: host_time(), store: now, grain: store.connections().clock_grain() };
     Ok((keys.iter().zip(records).map(or_new).collect(), clocks))
 }

@@ -17,11 +17,11 @@ use crate::exit::{Code, ExitError};
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{Headcount, HostGroup, Sent, Shortage};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Holder, HostReport, JobNote, Key, LeaseId, Mode, OwnerInfo, Record,
-    Renewed, Timestamp, WaitMode,
+    AcquireRequest, CommandExit, Decision, Holder, HostReport, Key, LeaseId, Mode, OwnerInfo, Record, Renewed,
+    Timestamp, WaitMode,
 };
 use crate::run::lease::acquire::{hidden_request, new_id};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Edit, Store, StoreError};
 
 /// What the loop wants.
 #[derive(Clone, Copy)]
@@ -95,8 +95,9 @@ impl Reporting<'_> {
         let had_entry = self.entries(&record).next().is_some();
         let mut lease = None;
         if let Some(same) = self.entries(&record).find(|entry| entry.info.host_report.as_deref() == Some(report)) {
-            let renewed = self.retry(|| self.store.renew(&key, same.lease, HostReport::TTL, REQUEST_TIMEOUT))?;
-            lease = matches!(renewed, Renewed::Until(_)).then_some(same.lease);
+            let renewed =
+                self.retry(|| self.store.renew(Cx::within(REQUEST_TIMEOUT), &key, same.lease, HostReport::TTL))?;
+            lease = matches!(renewed.result, Renewed::Until(_)).then_some(same.lease);
         }
         let lease = lease.map_or_else(|| self.add_entry(&key, report), Ok)?;
         self.remove_entries(&record, Some(lease))?;
@@ -118,8 +119,8 @@ impl Reporting<'_> {
         let request = hidden_request(new_id()?, HostReport::TTL, WaitMode::None);
         let info = OwnerInfo { pid: self.pid, host_report: Some(Box::new(report.clone())), ..request.info };
         let request = AcquireRequest { mode: Mode::Shared, info, ..request };
-        match self.retry(|| self.store.acquire(key, &request, REQUEST_TIMEOUT))? {
-            AcquireResult::Granted(_) => Ok(request.lease),
+        match self.retry(|| self.store.acquire(Cx::within(REQUEST_TIMEOUT), key, &request))? {
+            Decision::Granted(..) => Ok(request.lease),
             _ => Err(ExitError::new(Code::Busy, format!("the key '{key}' is taken; see 'dlock status {key}'"))),
         }
     }
@@ -129,7 +130,7 @@ impl Reporting<'_> {
         // A release without an exit would leave no event, and a group without hosts would vanish.
         let exit = CommandExit { exit: Some(0), ..CommandExit::default() };
         for entry in self.entries(record).filter(|entry| Some(entry.lease) != kept) {
-            self.retry(|| self.store.release(&record.key, entry.lease, Some(exit.clone()), REQUEST_TIMEOUT))?;
+            self.retry(|| self.store.release(Cx::within(REQUEST_TIMEOUT), &record.key, entry.lease, Some(&exit)))?;
         }
         Ok(())
     }
@@ -145,7 +146,7 @@ impl Reporting<'_> {
         // Without its marks, an alarm may come twice. That does less harm than none.
         for record in records.iter().flatten() {
             for mark in self.task.shortage.known(&record.key).marks().filter(|mark| !record.has_reached(mark)) {
-                let _ = self.store.note_job(&record.key, &JobNote::Mark(mark), REQUEST_TIMEOUT);
+                let _ = self.store.edit(Cx::within(REQUEST_TIMEOUT), &record.key, &Edit::mark(mark));
             }
             if !record.marks.is_empty() {
                 all.insert(record.key.clone(), Shortage::stored(record, clocks.store));

@@ -1,8 +1,7 @@
 //! Stores that keep leases: directories, NFS, Redis, SQL databases, NATS, etcd, S3 and Kubernetes.
 //!
-//! The lock code uses the [`Store`] trait. Most backends implement [`RecordBackend`] instead: they keep one record for
-//! each key and replace it atomically. [`RecordStore`] turns such a backend into a `Store`. It applies the lock rules
-//! of [`crate::model`] within [`RecordBackend::transact`].
+//! The rest of dlock uses the trait [`Store`]. Redis runs the lock rules in a script. All other stores apply those of
+//! [`crate::model`] to one record for each key, and replace it atomically. For servers, `engine/` does that.
 
 mod api;
 mod directory;
@@ -32,19 +31,19 @@ mod s3;
 #[cfg(feature = "remote")]
 mod sql;
 
-pub(crate) use self::api::connections::Connections;
+pub use self::api::connections::Connections;
+pub use self::api::context::Cx;
+pub(crate) use self::api::context::Hedges;
+pub use self::api::diagnosis;
 pub use self::api::diagnosis::Severity;
-pub use self::api::error::{ErrorKind, StoreError};
-use self::api::examination;
-pub use self::api::examination::{Diagnosis, Finding, FindingId};
-pub use self::api::listing::{Inspected, Listing, Scope};
-pub(crate) use self::api::listing::{Page, Reach};
+pub use self::api::edit::{Edit, Edited};
+pub use self::api::error::{ErrorKind, Rejection, StoreError};
+pub use self::api::listing::{Inspected, Page, Query, Scope};
 pub use self::api::observer::{Changed, Observer};
-pub(crate) use self::api::own_level::OwnLevel;
-pub use self::api::record_backend::RecordBackend;
-pub use self::api::record_store::RecordStore;
-pub use self::api::store::{Capabilities, SetupOutcome, Store, WaitFor};
-pub(crate) use self::api::{diagnosis, parallel, retry};
+pub use self::api::store::{Admin, Capabilities, Renewal, SetupOutcome, Store, StoreInfo, WaitFor};
+pub(crate) use self::api::{parallel, retry};
+#[cfg(feature = "remote")]
+pub use self::engine::Transact;
 #[cfg(feature = "redis")]
 pub use self::redis::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
 #[cfg(feature = "redis")]

@@ -17,7 +17,7 @@ use crate::model::{Key, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::os::signal;
 use crate::store::retry::backoff_time;
-use crate::store::{Changed, ErrorKind, OpenMode, Store, StoreError};
+use crate::store::{Changed, Cx, ErrorKind, OpenMode, Store, StoreError};
 
 /// Changes within this time are reported as one.
 const SETTLE_TIME: Duration = Duration::from_millis(20);
@@ -120,7 +120,7 @@ impl Follower {
         };
         // Observe before reading, so that no change is missed in between.
         let mut observer = store.observe(self.filter.single())?;
-        let found = self.filter.read(&**store)?;
+        let found = self.filter.read(&**store, Cx::default())?;
         let mut unreadable: BTreeSet<Key> = found.gaps.unreadable.keys().cloned().collect();
         let read = found.complete()?;
         *unreachable_since = None;

@@ -18,7 +18,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::{HostEntry, HostGroup, HostState};
 use crate::model::{Forgotten, Key, Record, matches};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
-use crate::store::{OpenMode, Reach, Store, StoreError};
+use crate::store::{Cx, Edit, OpenMode, Scope, Store, StoreError};
 
 /// The exit status if a name matches no group.
 const UNKNOWN: ExitStatus = ExitStatus::Code(1);
@@ -80,10 +80,10 @@ fn read(reader: Reader, names: &[String]) -> Result<(Vec<Record>, Option<StoreEr
         let mut keys: Vec<Key> = groups.iter().map(Key::of_hosts).collect();
         keys.sort_unstable();
         keys.dedup();
-        let found = KeyFilter::Named(keys).fold(reader, Reach::All, Some)?;
+        let found = KeyFilter::Named(keys).fold(reader, Scope::All, Some)?;
         return Ok((found.records, found.gaps.missing()));
     }
-    let mut scan = Scan::new(reader, Reach::All, &Key::is_of_hosts);
+    let mut scan = Scan::new(reader, Scope::All, &Key::is_of_hosts);
     let (mut records, mut gap) = (Vec::new(), None);
     while let Some(batch) = scan.next_batch()? {
         for (_, record) in batch {
@@ -100,7 +100,8 @@ fn read(reader: Reader, names: &[String]) -> Result<(Vec<Record>, Option<StoreEr
 fn forget(settings: &Settings, store: &dyn Store, group: &HostGroup, record: &Record) -> Result<bool, StoreError> {
     let name = &group.name;
     let state = Forgotten { fence: record.fence, at: group.now };
-    let is_gone = connect::retry(settings, store, || store.forget(&record.key, state))?;
+    let is_gone =
+        connect::retry(settings, store, || store.edit(Cx::default(), &record.key, &Edit::Forget(state)))?.has_effect;
     if is_gone {
         messages::report(MessageCode::Forgotten, &format!("the group '{name}' is forgotten"));
     } else {

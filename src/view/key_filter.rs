@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::scan::{Reader, Scan};
 use crate::codes::log_warn_if_new;
 use crate::model::{Key, Record, matches};
-use crate::store::{ErrorKind, Inspected, Reach, Store, StoreError};
+use crate::store::{Cx, ErrorKind, Inspected, Query, Scope, Store, StoreError};
 
 /// The keys that a subcommand reads.
 #[derive(Clone, Debug)]
@@ -52,24 +52,24 @@ impl Gaps {
     pub(crate) fn missing(self) -> Option<StoreError> {
         let error = self.unseen?;
         let message = format!("{error}; its keys are missing from the output");
-        Some(StoreError { words: message, ..error })
+        Some(StoreError { message, ..error })
     }
 }
 
 impl KeyFilter {
     /// Reads the records to show, without a retry; see [`Self::fold`].
-    pub(crate) fn read(&self, store: &dyn Store) -> Result<ReadResult, StoreError> {
+    pub(crate) fn read(&self, store: &dyn Store, cx: Cx) -> Result<ReadResult, StoreError> {
         let keep = |record| self.shows(&record).then_some(record);
-        let mut found = self.fold(Reader::without_retry(store), self.reach(), keep)?;
+        let mut found = self.fold(Reader::without_retry(store).in_context(cx), self.scope(), keep)?;
         self.retain_shown(&mut found.records);
         Ok(found)
     }
 
     /// Returns the keys that a list needs for all records to show.
-    pub(crate) const fn reach(&self) -> Reach {
+    pub(crate) const fn scope(&self) -> Scope {
         match self {
-            Self::Every { free: false, .. } | Self::NamedOrMatching { free: false, .. } => Reach::Live,
-            _ => Reach::All,
+            Self::Every { free: false, .. } | Self::NamedOrMatching { free: false, .. } => Scope::Live,
+            _ => Scope::All,
         }
     }
 
@@ -81,11 +81,11 @@ impl KeyFilter {
     pub(crate) fn fold<T>(
         &self,
         reader: Reader,
-        reach: Reach,
+        scope: Scope,
         mut keep: impl FnMut(Record) -> Option<T>,
     ) -> Result<ReadResult<T>, StoreError> {
         let mut kept = Vec::new();
-        let gaps = self.visit(reader, reach, &mut |record| {
+        let gaps = self.visit(reader, scope, &mut |record| {
             let key = record.key.clone();
             kept.extend(keep(record).map(|part| (key, part)));
         })?;
@@ -96,7 +96,7 @@ impl KeyFilter {
     }
 
     /// Reads the named keys, and lists the store only if there is a pattern.
-    fn visit(&self, reader: Reader, reach: Reach, visit: &mut dyn FnMut(Record)) -> Result<Gaps, StoreError> {
+    fn visit(&self, reader: Reader, scope: Scope, visit: &mut dyn FnMut(Record)) -> Result<Gaps, StoreError> {
         let mut names = match self {
             Self::Named(names) | Self::NamedOrMatching { names, .. } => names.clone(),
             Self::Awaited(key) => vec![key.clone()],
@@ -128,7 +128,7 @@ impl KeyFilter {
         // The pauses of the names come with the list, which saves a request.
         let is_for_names = |key: &Key| *key == Key::pauses() && self.shows_listed_pauses();
         let is_needed = |key: &Key| is_wanted(key) || is_for_names(key) || reader.has_host_groups && key.is_of_hosts();
-        let (mut scan, mut pauses) = (Scan::new(reader, reach, &is_needed), Ok(None));
+        let (mut scan, mut pauses) = (Scan::new(reader, scope, &is_needed), Ok(None));
         while let Some(mut batch) = scan.next_batch()? {
             batch.extract_if(.., |(key, _)| is_for_names(key)).for_each(|(_, record)| pauses = record);
             let mut records = self.collect(batch, &mut gaps)?;
@@ -138,7 +138,7 @@ impl KeyFilter {
         gaps.unreadable.extend(scan.unnamed.drain(..).map(|(key, error)| (key, error.kind())));
         self.add_pauses(&mut of_names, || pauses)?;
         of_names.into_iter().for_each(visit);
-        Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.reach < Reach::Jobs, ..gaps })
+        Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.scope < Scope::Jobs, ..gaps })
     }
 
     /// Reads the records of these keys.
@@ -152,7 +152,9 @@ impl KeyFilter {
     fn inspect(&self, reader: Reader, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
         let mut read = match (self, keys) {
             (_, []) => Vec::new(),
-            (Self::Awaited(_), [key]) => vec![(key.clone(), Ok(reader.retry(|| reader.store.inspect_head(key))?))],
+            (Self::Awaited(_), [key]) => {
+                vec![(key.clone(), Ok(reader.retry(|| reader.store.read_one(reader.cx, Query::Head(key)))?))]
+            }
             (Self::NamedOrMatching { .. }, _) => reader.inspect_some(keys)?,
             _ => reader.inspect(keys)?,
         };

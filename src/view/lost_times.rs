@@ -9,7 +9,7 @@ use super::scan::Reader;
 use crate::codes::log_warn;
 use crate::job::JobState;
 use crate::model::{EventKind, Key, Record, RefusedRun, SkipReason, Timestamp};
-use crate::store::Reach;
+use crate::store::Scope;
 
 /// How a key concerns jobs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(crate) fn report(reader: Reader, resumed: &BTreeMap<Key, Concern>) {
         let has_lost = job.has_lost_time_since(start_of_pause(&record, resumed)?);
         has_lost.then(|| (record.key.clone(), job.missed_window().is_some()))
     };
-    let jobs = match filter.fold(reader, Reach::Jobs, if_lost) {
+    let jobs = match filter.fold(reader, Scope::Jobs, if_lost) {
         Ok(found) => found.records,
         Err(error) => return log_warn!(Advice, "cannot tell which jobs have lost a time: {error}"),
     };

@@ -16,7 +16,7 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::job::{HostGroup, JobState};
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
 use crate::output;
-use crate::store::{OpenMode, Reach};
+use crate::store::{OpenMode, Scope};
 
 /// A metric with a value for each key.
 struct Family {
@@ -208,7 +208,7 @@ pub(crate) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<Ex
         (record.key != Key::pauses()).then(|| Row::of(JobState::of(&record, store.now()).with_grace(grace)))
     };
     let reader = Reader::new(settings, &*store).of_all_parts().with_host_groups();
-    let rows = filter.fold(reader, Reach::All, to_row)?.records;
+    let rows = filter.fold(reader, Scope::All, to_row)?.records;
     let has_jobs = rows.iter().any(|row| row.values.len() > FAMILIES.len());
     for (index, family) in families(has_jobs).enumerate() {
         let samples = rows.iter().filter_map(|row| Some(family.sample(&row.key, row.values.get(index)?.as_ref()?)));

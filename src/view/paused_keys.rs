@@ -5,7 +5,7 @@ use super::many_keys::change_each;
 use super::scan::{Reader, Scan};
 use crate::config::settings::Settings;
 use crate::model::{Key, LeaseId, Record, matches};
-use crate::store::{Inspected, Reach, Store, StoreError};
+use crate::store::{Inspected, Scope, Store, StoreError};
 
 /// The keys of a pause.
 pub(crate) struct Selected {
@@ -42,7 +42,7 @@ pub(crate) fn select(reader: Reader, pattern: &str) -> Result<Selected, StoreErr
         return Ok(Selected { keys: [key].into_iter().zip(records).map(state_of).collect(), unseen: None });
     }
     let is_wanted = |key: &Key| matches(pattern, key) && *key != Key::pauses() && !key.is_hidden();
-    let (mut scan, mut keys) = (Scan::new(reader, Reach::All, &is_wanted), Vec::new());
+    let (mut scan, mut keys) = (Scan::new(reader, Scope::All, &is_wanted), Vec::new());
     while let Some(batch) = scan.next_batch()? {
         keys.extend(batch.into_iter().map(state_of));
     }

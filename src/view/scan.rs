@@ -8,7 +8,7 @@ use crate::config::settings::Settings;
 use crate::holder;
 use crate::model::Key;
 use crate::os::progress::Progress;
-use crate::store::{Inspected, Page, Reach, Store, StoreError};
+use crate::store::{Cx, Inspected, Page, Query, Scope, Store, StoreError};
 
 /// The most records in a batch.
 const BATCH_SIZE: usize = 1000;
@@ -17,6 +17,7 @@ const BATCH_SIZE: usize = 1000;
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
     pub(crate) store: &'a dyn Store,
+    pub(super) cx: Cx<'a>,
     timeout: Option<Duration>,
     needs_all_parts: bool,
     /// Whether a list also yields the hidden keys of the groups of hosts.
@@ -26,12 +27,16 @@ pub(crate) struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Returns a reader that retries each request for `--store-timeout`.
     pub(crate) fn new(settings: &Settings, store: &'a dyn Store) -> Self {
-        Self { store, timeout: Some(settings.store_timeout.value), needs_all_parts: false, has_host_groups: false }
+        Self { timeout: Some(settings.store_timeout.value), ..Self::without_retry(store) }
     }
 
     /// Returns a reader for a caller that has its own way to retry.
     pub(crate) fn without_retry(store: &'a dyn Store) -> Self {
-        Self { store, timeout: None, needs_all_parts: false, has_host_groups: false }
+        Self { store, cx: Cx::default(), timeout: None, needs_all_parts: false, has_host_groups: false }
+    }
+
+    pub(super) fn in_context(self, cx: Cx<'a>) -> Self {
+        Self { cx, ..self }
     }
 
     /// Returns a reader whose requests fail, and are retried, if any part of the store does not answer.
@@ -58,17 +63,17 @@ impl<'a> Reader<'a> {
 
     /// Reads the list of pauses.
     pub(super) fn inspect_pauses(self) -> Inspected {
-        self.retry(|| self.store.inspect(&Key::pauses()))
+        self.retry(|| self.store.read_one(self.cx, Query::Record(&Key::pauses())))
     }
 
     /// Reads the records of some keys of a list. It is only an error if no part of the store answers.
     pub(super) fn inspect_some(self, keys: &[Key]) -> Result<Vec<(Key, Inspected)>, StoreError> {
-        self.inspect_or_fail_if(keys, || self.store.ask_clock().is_err())
+        self.inspect_or_fail_if(keys, || self.store.clock(self.cx).is_err())
     }
 
     fn inspect_or_fail_if(self, keys: &[Key], fails: impl Fn() -> bool) -> Result<Vec<(Key, Inspected)>, StoreError> {
         let records = self.retry(|| {
-            let records = self.store.inspect_all(keys)?;
+            let records = self.store.read(self.cx, Query::Records(keys))?;
             let is_unseen = |record: &Inspected| record.as_ref().is_err_and(StoreError::is_temporary);
             match records.iter().rfind(|record| is_unseen(record)) {
                 Some(Err(error)) if self.needs_all_parts => Err(error.clone()),
@@ -79,9 +84,9 @@ impl<'a> Reader<'a> {
         Ok(keys.iter().cloned().zip(records).collect())
     }
 
-    fn list_page(self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
+    fn list_page(self, scope: Scope, from: Option<&str>) -> Result<Page, StoreError> {
         self.retry(|| {
-            let page = self.store.list_page(reach, from)?;
+            let page = self.store.list(self.cx, scope, from)?;
             match page.unseen.last() {
                 Some(error) if self.needs_all_parts => Err(error.clone()),
                 _ => Ok(page),
@@ -97,7 +102,7 @@ pub(crate) struct Scan<'a> {
     stage: Stage,
     progress: Progress,
     /// The keys that the list has. That may be more than the caller has asked for.
-    pub(crate) reach: Reach,
+    pub(crate) scope: Scope,
     /// The error of a part of the store that did not answer, whose keys are missing.
     pub(crate) unseen: Option<StoreError>,
     /// See [`Page::unnamed`]. Each of them may be a wanted key.
@@ -105,14 +110,14 @@ pub(crate) struct Scan<'a> {
 }
 
 enum Stage {
-    Listing { asked: Reach, from: Option<String>, keys: Vec<Key> },
+    Listing { asked: Scope, from: Option<String>, keys: Vec<Key> },
     Reading { keys: vec::IntoIter<Key>, total: usize },
 }
 
 impl<'a> Scan<'a> {
-    pub(crate) fn new(reader: Reader<'a>, reach: Reach, is_wanted: &'a dyn Fn(&Key) -> bool) -> Self {
-        let stage = Stage::Listing { asked: reach, from: None, keys: Vec::new() };
-        Self { reader, is_wanted, stage, progress: Progress::start(), reach, unseen: None, unnamed: Vec::new() }
+    pub(crate) fn new(reader: Reader<'a>, scope: Scope, is_wanted: &'a dyn Fn(&Key) -> bool) -> Self {
+        let stage = Stage::Listing { asked: scope, from: None, keys: Vec::new() };
+        Self { reader, is_wanted, stage, progress: Progress::start(), scope, unseen: None, unnamed: Vec::new() }
     }
 
     /// Returns the number of keys that have yet to be read, or `None` before the end of the list.
@@ -128,7 +133,7 @@ impl<'a> Scan<'a> {
             Stage::Listing { asked, from, keys } => {
                 let mut page = self.reader.list_page(*asked, from.as_deref())?;
                 self.progress.advance(page.keys.len() + page.records.len() + page.skipped, None);
-                self.reach = page.reach;
+                self.scope = page.scope;
                 self.unseen = page.unseen.pop().or(self.unseen.take());
                 for (_, error) in &page.unnamed {
                     log_warn_if_new!(UnreadableRecord, "{error}");

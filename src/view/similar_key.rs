@@ -7,7 +7,7 @@ use crate::codes::{log_info, log_warn};
 use crate::config;
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::{Reach, Store, StoreError};
+use crate::store::{Cx, Scope, Store, StoreError};
 
 /// How long the search goes on to list keys.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
@@ -54,7 +54,7 @@ fn first_keys(store: &dyn Store) -> Result<Vec<Key>, StoreError> {
     let until = BootInstant::now().after(SEARCH_TIME);
     let (mut keys, mut from) = (Vec::new(), None);
     loop {
-        let page = store.list_page(Reach::All, from.as_deref())?;
+        let page = store.list(Cx::default(), Scope::All, from.as_deref())?;
         keys.extend(page.keys.into_iter().chain(page.records.into_iter().map(|(key, _)| key)));
         from = page.next;
         if from.is_none() || until.left().is_zero() {

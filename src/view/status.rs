@@ -29,7 +29,7 @@ use crate::model::{Key, OwnerInfo, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::os::sys;
 use crate::output::{self, Column, Line, Narrowing, Stream, Table, Terminal, live};
-use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
+use crate::store::{ErrorKind, OpenMode, Scope, Store, StoreError};
 
 /// The columns of the table, which has a row for each holder and each waiter.
 const COLUMNS: [Column; 9] = [
@@ -88,7 +88,7 @@ pub(crate) fn status(status: &args::Status, settings: &Settings) -> Result<ExitS
             late.insert(record.key.clone());
         }
     };
-    let ReadResult { mut records, gaps } = filter.fold(reader, filter.reach(), |record| {
+    let ReadResult { mut records, gaps } = filter.fold(reader, filter.scope(), |record| {
         note_if_overdue(&record);
         filter.shows(&record).then(|| {
             messages::report_ignored_success(&record, store.now());
@@ -141,7 +141,7 @@ fn overdue_line(late: &BTreeSet<Key>, terminal: Terminal) -> String {
 /// Passes the records of the filter's keys to `visit`, at least those with a schedule. Leaves out what cannot be read.
 fn visit_jobs(store: &dyn Store, filter: &KeyFilter, mut visit: impl FnMut(&Record)) -> Result<(), StoreError> {
     let is_wanted = |key: &Key| filter.includes(key);
-    let mut scan = Scan::new(Reader::without_retry(store), Reach::Jobs, &is_wanted);
+    let mut scan = Scan::new(Reader::without_retry(store), Scope::Jobs, &is_wanted);
     while let Some(batch) = scan.next_batch()? {
         batch.iter().flat_map(|(_, record)| record).flatten().for_each(&mut visit);
     }

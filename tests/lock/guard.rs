@@ -7,11 +7,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dlock::model::{Key, Record};
-use dlock::store::{Store as _, open_guards};
+use dlock::store::open_guards;
 use nix::sys::signal::Signal::{SIGKILL, SIGTERM};
 use nix::sys::signal::{kill, killpg};
 use nix::unistd::Pid;
 
+use crate::support::calls::Calls as _;
 use crate::support::journal::Journal;
 use crate::support::{DLOCK, Done, Running, Store, child_of, command, finish, is_alive, wait_for};
 
@@ -39,7 +40,7 @@ fn hold(store: &Store, fence: u64) -> Running {
 fn record(store: &Store) -> Record {
     let guards = open_guards(&store.path("locks")).expect("the directory is ours");
     let db = Key::parse("db").expect("a word is a key");
-    guards.inspect(&db).expect("it can be read").expect("it was guarded")
+    guards.record(&db).expect("it can be read").expect("it was guarded")
 }
 
 fn await_waiting(store: &Store, waiting: usize) {

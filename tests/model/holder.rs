@@ -5,21 +5,23 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::support::ask;
+use crate::support::calls::Calls as _;
 use dlock::events::event::Event;
 use dlock::events::event_loop::{EventLoop, Woken};
 use dlock::holder::{self, Acquired, Lease, LeaseSet, Timeouts};
 use dlock::model::{
-    AcquireRequest, Clock, Fence, Key, LeaseId, LevelId, OwnerInfo, Record, Released, Role, Ticket, Timestamp, WaitMode,
+    AcquireRequest, Clock, CommandExit, Decision, Fence, Key, LeaseId, LevelId, OwnerInfo, Record, Released, Role,
+    Ticket, Timestamp, WaitMode,
 };
 use dlock::os::clock::{BootInstant, Deadline};
 use dlock::store::{
-    Capabilities, Diagnosis, ErrorKind, Observer, RecordBackend, RecordStore, Scope, Store, StoreError, WaitFor,
+    Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal, Scope,
+    Store, StoreError, StoreInfo, WaitFor,
 };
 use nix::sys::signal::Signal;
 
@@ -31,8 +33,7 @@ const TTL: Duration = Duration::from_millis(1500);
 const KILL_AFTER: Duration = Duration::from_millis(300);
 const BEAT: Duration = Duration::from_millis(400);
 
-#[derive(Clone, Default)]
-struct Memory(Arc<MemoryState>);
+struct Memory(Arc<MemoryState>, StoreInfo);
 
 #[derive(Default)]
 struct MemoryState {
@@ -61,26 +62,8 @@ fn no_answer() -> StoreError {
     StoreError::new(ErrorKind::Unreachable, "no answer")
 }
 
-impl RecordBackend for Memory {
-    fn identity(&self) -> &'static str {
-        "memory"
-    }
-
-    fn describe(&self) -> String {
-        "memory".into()
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO }
-    }
-
-    fn transact<T>(
-        &self,
-        key: &Key,
-        _: Option<LevelId>,
-        _: Option<Duration>,
-        mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
-    ) -> Result<T, StoreError> {
+impl Memory {
+    fn transact<T>(&self, key: &Key, mut change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, StoreError> {
         if self.0.silent.load(Ordering::SeqCst) {
             return Err(no_answer());
         }
@@ -92,28 +75,65 @@ impl RecordBackend for Memory {
         self.0.changed.notify_all();
         if self.0.loses_a_reply.swap(false, Ordering::SeqCst) { Err(no_answer()) } else { Ok(answer) }
     }
+}
 
-    fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        Ok(self.0.records.lock().expect("no test panics inside").get(key).map(|record| record.clone().seen(&Now)))
+impl Connections for Memory {
+    fn now(&self) -> Timestamp {
+        Now.now()
+    }
+}
+
+impl Store for Memory {
+    fn info(&self) -> &StoreInfo {
+        &self.1
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, StoreError> {
-        Ok(self.0.records.lock().expect("no test panics inside").keys().cloned().collect())
+    fn acquire(&self, _: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        self.transact(key, |record, clock| {
+            let result = record.acquire(clock, request);
+            record.explain(request, result)
+        })
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
+    fn renew(&self, _: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        let counts_from = BootInstant::now();
+        Ok(Renewal { result: self.transact(key, |record, clock| record.renew(clock, level, ttl))?, counts_from })
+    }
+
+    fn release(&self, _: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        self.transact(key, |record, clock| record.release(clock, level, exit.cloned()))
+    }
+
+    fn edit(&self, _: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        self.transact(key, edit.change())
+    }
+
+    fn read(&self, _: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        let keys = match query {
+            Query::Records(keys) => keys,
+            Query::Record(key) | Query::Head(key) | Query::Copies { key, .. } => std::slice::from_ref(key),
+        };
+        let records = self.0.records.lock().expect("no test panics inside");
+        Ok(keys.iter().map(|key| Ok(records.get(key).map(|record| record.clone().seen(&Now)))).collect())
+    }
+
+    fn list(&self, _: Cx, _: Scope, _: Option<&str>) -> Result<Page, StoreError> {
+        unreachable!("a holder lists no keys")
+    }
+
+    fn delete_if(&self, _: Cx, _: &Key, _: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        unreachable!("a holder deletes no keys")
+    }
+
+    fn clock(&self, _: Cx) -> Result<Timestamp, StoreError> {
         Ok(Now.now())
-    }
-
-    fn examine(&self, _: Duration) -> Result<Diagnosis, StoreError> {
-        Ok(Diagnosis::default())
     }
 
     fn observe(&self, _: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
         Err(StoreError::new(ErrorKind::Unfit, "these tests do not observe the store"))
     }
 
-    fn await_change(&self, key: &Key, _: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+    fn wait(&self, key: &Key, _: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
         let records = self.0.records.lock().expect("no test panics inside");
         let before = records.get(key).cloned();
         // No notification comes when a lease expires. A real backend sleeps until that instant, this one polls.
@@ -123,8 +143,12 @@ impl RecordBackend for Memory {
         Ok(())
     }
 
-    fn sign_of_life(&self, _: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        Ok(None)
+    fn admin(&self) -> &dyn Admin {
+        unreachable!("a holder is no administrator")
+    }
+
+    fn connections(&self) -> &dyn Connections {
+        self
     }
 }
 
@@ -138,10 +162,11 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let register = Memory::default();
-        let memory = Arc::clone(&register.0);
+        let memory = Arc::<MemoryState>::default();
         let events = RefCell::new(EventLoop::new().expect("a loop"));
-        let store = Arc::new(RecordStore::new(register));
+        let info =
+            StoreInfo { identity: "memory".into(), name: "memory".into(), capabilities: Capabilities::OF_SERVER };
+        let store = Arc::new(Memory(Arc::clone(&memory), info));
         Self { memory, store, key: Key::parse("k").expect("a key"), ttl: TTL, events }
     }
 
@@ -167,7 +192,7 @@ impl Fixture {
     }
 
     fn record(&self) -> Record {
-        self.store.inspect(&self.key).expect("memory answers").expect("there is a record")
+        self.store.record(&self.key).expect("memory answers").expect("there is a record")
     }
 
     fn next(&self) -> Event {

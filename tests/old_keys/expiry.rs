@@ -3,8 +3,10 @@
 use std::fs::File;
 use std::time::{Duration, SystemTime};
 
+use crate::support::calls::Calls as _;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, finish};
+use dlock::store::Cx;
 
 const DAY: u32 = 86_400;
 
@@ -56,14 +58,14 @@ fn redis_drops_a_key_30_days_after_its_last_run_unless_it_was_taken_out_of_a_pau
     crate::support::redis::on_both(|store| {
         let long = Duration::from_secs(60);
         let redis = RedisStore::new(&Address::parse(store.url(), "/".as_ref()).expect("a URL"), long);
-        let now = redis.ask_clock().expect("a time");
+        let now = redis.clock(Cx::default()).expect("a time");
         let ago = |days: u32| Timestamp::from_micros(now.micros() - u64::from(days * DAY) * 1_000_000);
         let key = |name| Key::parse(name).expect("a key");
         let run = |name, at: Timestamp| {
             let lease = LeaseId::new([1; 16]);
             redis.set_clock(Some(at));
-            redis.acquire(&key(name), &ask(lease, long), long).expect("it is free");
-            redis.release(&key(name), lease, None, long).expect("it is held");
+            redis.request(&key(name), &ask(lease, long), long).expect("it is free");
+            redis.release(Cx::within(long), &key(name), lease, None).expect("it is held");
         };
         let days_left = |name| {
             let seconds: u32 = store.server().try_ask(&["TTL", &format!("dlock:{{{name}}}:record")]).expect("a TTL");

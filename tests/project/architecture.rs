@@ -154,7 +154,7 @@ fn backends_do_not_know_each_other() {
         for (_, other) in BACKENDS.iter().filter(|(_, other)| other != own) {
             assert!(!source.text.contains(other), "{} uses {other}", source.path);
         }
-        assert!(!source.text.contains("RecordStore"), "{} uses the layer above it", source.path);
+        assert!(!source.text.contains("RefreshingStore"), "{} uses the layer above it", source.path);
     }
 }
 

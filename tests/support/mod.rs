@@ -5,6 +5,7 @@ pub(crate) mod activity;
 pub(crate) mod address;
 pub(crate) mod ask;
 mod binary;
+pub(crate) mod calls;
 #[cfg(feature = "remote")]
 pub(crate) mod certificates;
 #[cfg(any(feature = "mysql", feature = "postgres"))]

@@ -5,9 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{AcquireRequest, AcquireResult, Fence, Key, LeaseId};
-use dlock::store::Store;
+use dlock::store::{Cx, Store};
 
 use super::ask;
+use crate::support::calls::Calls as _;
 
 /// The timeout of a request. No request of a test takes this long.
 pub(crate) const WITHIN: Duration = Duration::from_secs(20);
@@ -51,7 +52,7 @@ pub(crate) fn race(connect: &(dyn Fn() -> Box<dyn Store> + Sync), rounds: usize,
                     let request = ask((round * RACERS + number + 1) as u128, WITHIN);
                     // Like every holder, repeat a request that got no answer.
                     let answer = loop {
-                        match store.acquire(&key(), &request, WITHIN) {
+                        match store.request(&key(), &request, WITHIN) {
                             Err(error) => eprintln!("{error}; retrying"),
                             Ok(answer) => break answer,
                         }
@@ -59,7 +60,7 @@ pub(crate) fn race(connect: &(dyn Fn() -> Box<dyn Store> + Sync), rounds: usize,
                     end.wait();
                     if let AcquireResult::Granted(grant) = answer {
                         grants.push((round, grant.fence));
-                        while let Err(error) = store.release(&key(), request.level, None, WITHIN) {
+                        while let Err(error) = store.release(Cx::within(WITHIN), &key(), request.level, None) {
                             eprintln!("{error}; retrying");
                         }
                     }

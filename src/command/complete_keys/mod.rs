@@ -115,7 +115,7 @@ fn send_keys(
     filter: &PrefixFilter,
     sender: &Sender<Vec<Key>>,
 ) -> Result<(), StoreError> {
-    let mut keys = store.list(scope)?.keys;
+    let mut keys = store.keys(scope)?;
     keys.retain(|key| *key != Key::pauses() && !key.is_hidden());
     if filter.even_few || keys.len() > MAX_KEYS {
         keys.retain(|key| key.as_str().starts_with(&filter.prefix));

@@ -22,7 +22,7 @@ use crate::model::Timestamp;
 use crate::os::clock::{self, BootInstant};
 use crate::output::{self, Stream, Terminal};
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::{ErrorKind, OpenMode, Scope, Severity, Store, StoreError};
+use crate::store::{Cx, ErrorKind, OpenMode, Scope, Severity, Store, StoreError};
 use crate::view::json::SCHEMA;
 use crate::view::messages;
 
@@ -124,7 +124,7 @@ pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitS
 /// Returns a finding if records of keys in use cannot be read, for example because a newer dlock wrote them.
 fn unreadable_records(store: &dyn Store) -> Option<Finding> {
     // The diagnosis of the store already reports missing permissions.
-    let mut keys = store.list(Scope::Live).ok()?.keys;
+    let mut keys = store.keys(Scope::Live).ok()?;
     keys.truncate(MAX_RECORDS);
     let errors: Vec<StoreError> = store.inspect_all(&keys).ok()?.into_iter().filter_map(Result::err).collect();
     let first = errors.first()?;
@@ -170,15 +170,15 @@ impl Report {
         store.identity().clone_into(&mut self.store);
         store.connections().log_in()?;
         // The first request opens the connection and may be retried, so it is not measured.
-        connect::retry(settings, &*store, || store.ask_clock())?;
+        connect::retry(settings, &*store, || store.clock(Cx::default()))?;
         let timing = Timing::measure(&*store)?;
         self.findings.extend(timing.latency_finding(RequestLimits::slowest_renewal(ttl, heartbeat)));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
-        let Diagnosis { facts, findings, .. } = connect::retry(settings, &*store, || store.run_doctor(silence))?;
+        let Diagnosis { facts, findings, .. } = connect::retry(settings, &*store, || store.admin().diagnose(silence))?;
         self.facts = facts;
         self.findings.extend(findings);
-        match StoredId::read(&*store, None) {
+        match StoredId::read(&*store, Cx::default(), None) {
             Ok(found) => {
                 self.store_id = found.id().map(str::to_owned);
                 // Clients can notice the loss of a store that has an id.
@@ -190,7 +190,7 @@ impl Report {
             // The trial reports the cause.
             Err(error) => log::debug!("{error}"),
         }
-        connect::check_id(settings, &*store, None)?;
+        connect::check_id(settings, &*store, Cx::default(), None)?;
         // The diagnosis of a directory already reads its files.
         if !self.findings.iter().any(|finding| finding.id == FindingId::UnusableKeyFiles) {
             self.findings.extend(unreadable_records(&*store));
@@ -339,7 +339,7 @@ impl Timing {
         let mut samples = Vec::with_capacity(CLOCK_SAMPLES);
         for _ in 0..CLOCK_SAMPLES {
             let (wall, sent) = (SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), BootInstant::now());
-            let store_time = store.ask_clock()?;
+            let store_time = store.clock(Cx::default())?;
             let round_trip = BootInstant::now().since(sent);
             let local_time = Timestamp::default().after(wall + round_trip / 2);
             let signed = |stamp: Timestamp| i64::try_from(stamp.micros()).unwrap_or(i64::MAX);
@@ -351,7 +351,7 @@ impl Timing {
         Ok(Self {
             round_trips: samples.into_iter().map(|(round_trip, _)| round_trip).collect(),
             offset,
-            bound: fastest / 2 + Duration::from_micros(1) + store.clock_grain(),
+            bound: fastest / 2 + Duration::from_micros(1) + store.connections().clock_grain(),
         })
     }
 

@@ -5,7 +5,7 @@ use crate::command::prune::rule::Rule;
 use crate::config::MAX_PERIOD;
 use crate::model::Key;
 use crate::store::diagnosis::Finding;
-use crate::store::{Reach, Store, StoreError};
+use crate::store::{Scope, Store, StoreError};
 use crate::view::scan::{Reader, Scan};
 
 /// The number of old keys that needs no note.
@@ -15,7 +15,7 @@ const MAX_OLD_KEYS: usize = 10_000;
 pub(super) fn finding(store: &dyn Store) -> Result<Option<Finding>, StoreError> {
     let rule = Rule { unused_for: MAX_PERIOD, deletes_build_numbers: true, deletes_successes: false };
     let is_wanted = |key: &Key| !key.is_hidden() && *key != Key::pauses();
-    let mut scan = Scan::new(Reader::without_retry(store), Reach::All, &is_wanted);
+    let mut scan = Scan::new(Reader::without_retry(store), Scope::All, &is_wanted);
     let mut old = 0;
     while old <= MAX_OLD_KEYS {
         if scan.keys_left().is_some_and(|left| old + left <= MAX_OLD_KEYS) {
@@ -25,7 +25,7 @@ pub(super) fn finding(store: &dyn Store) -> Result<Option<Finding>, StoreError> 
         let records = batch.iter().flat_map(|(_, record)| record).flatten();
         old += records.filter(|record| rule.reason_to_spare(record, store.now()).is_none()).count();
     }
-    let advice = match store.check_deletion(None) {
+    let advice = match store.admin().check_deletion(None) {
         Ok(_) => {
             "see \"dlock prune '*' --unused-for 30d --dry-run\", and let a job run 'dlock prune' each week; keys with a build \
              number need --build-numbers"

@@ -8,11 +8,11 @@ use crate::codes::FindingId;
 use crate::config::settings::Settings;
 use crate::connect::retry;
 use crate::holder::{self, REQUEST_TIMEOUT};
-use crate::model::{AcquireRequest, AcquireResult, Key, Renewed, WAITER_TTL, WaitMode};
+use crate::model::{AcquireRequest, Decision, Key, Renewed, WAITER_TTL, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::run::lease::acquire;
 use crate::store::diagnosis::Finding;
-use crate::store::{self, ErrorKind, OpenMode, Store, StoreError, WaitFor};
+use crate::store::{self, Cx, ErrorKind, OpenMode, Store, StoreError, WaitFor};
 use crate::url_scheme::Scheme;
 
 /// How long the waiter has to begin its watch before the holder releases the key.
@@ -90,7 +90,7 @@ fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -
     if result.is_err() {
         for level in [trial.waiter.level, trial.holder.level] {
             // The first error is the finding. The store removes both levels by itself.
-            let _ = store.release(&trial.key, level, None, SHORT_TIMEOUT);
+            let _ = store.release(Cx::within(SHORT_TIMEOUT), &trial.key, level, None);
         }
     }
     Ok(result.unwrap_or_else(|error| {
@@ -129,10 +129,10 @@ impl Trial<'_> {
         }
         self.step = "be refused a key that is held";
         let refused = self.ask(&AcquireRequest { wait_mode: WaitMode::None, ..self.waiter.clone() })?;
-        self.expect(matches!(refused, AcquireResult::Busy(..)), "it grants the key twice")?;
+        self.expect(matches!(refused, Decision::Busy(..)), "it grants the key twice")?;
         self.step = "wait for a key";
         let queued = self.ask(&self.waiter)?;
-        self.expect(matches!(queued, AcquireResult::Queued(_)), "it does not queue the request")?;
+        self.expect(matches!(queued, Decision::Queued { .. }), "it does not queue the request")?;
         let separate = self.ask_each_host(|_, result| !self.knows_holder(result))?;
         if separate.is_empty() && self.is_granted_on_new_connection()? {
             let what = "its address leads to several servers that do not see each other's locks";
@@ -141,21 +141,22 @@ impl Trial<'_> {
             return Ok(Some(Finding::warning(id, what, SEPARATE, remedy)));
         }
         self.step = "renew a lease";
-        let renewed =
-            retry(self.settings, store, || store.renew(&self.key, self.holder.level, self.ttl, REQUEST_TIMEOUT))?;
-        self.expect(matches!(renewed, Renewed::Until(_)), "it has lost the lease")?;
+        let renewed = retry(self.settings, store, || {
+            store.renew(Cx::within(REQUEST_TIMEOUT), &self.key, self.holder.level, self.ttl)
+        })?;
+        self.expect(matches!(renewed.result, Renewed::Until(_)), "it has lost the lease")?;
         self.step = "hand a key over";
         // A repeated request is the sign of life of a waiter, which needs further rights.
         self.ask(&self.waiter)?;
         let was_woken = self.release_and_watch()?;
         self.expect(was_woken, "a release does not wake the waiter")?;
         self.ask(&self.waiter)?;
-        retry(self.settings, store, || store.release(&self.key, self.waiter.level, None, REQUEST_TIMEOUT))?;
+        retry(self.settings, store, || store.release(Cx::within(REQUEST_TIMEOUT), &self.key, self.waiter.level, None))?;
         Ok(self.split(&separate))
     }
 
-    fn knows_holder(&self, result: &AcquireResult) -> bool {
-        matches!(result, AcquireResult::Busy(holders, _) if holders.iter().any(|it| it.lease == self.holder.lease))
+    fn knows_holder(&self, result: &Decision) -> bool {
+        matches!(result, Decision::Busy(holders, _) if holders.iter().any(|it| it.lease == self.holder.lease))
     }
 
     /// Requests the held key over new connections. Returns whether one of them reaches a server that does not know the holder.
@@ -167,11 +168,11 @@ impl Trial<'_> {
         for _ in (0..count).take_while(|_| !until.left().is_zero()) {
             let request = request(self.ttl, WaitMode::None)?;
             self.store.connections().reconnect_elsewhere();
-            match self.store.acquire(&self.key, &request, SHORT_TIMEOUT) {
+            match self.store.acquire(Cx::within(SHORT_TIMEOUT), &self.key, &request) {
                 Ok(result) if self.knows_holder(&result) => {}
                 Ok(_) => {
                     // The lease ends by itself, too.
-                    let _ = self.store.release(&self.key, request.level, None, SHORT_TIMEOUT);
+                    let _ = self.store.release(Cx::within(SHORT_TIMEOUT), &self.key, request.level, None);
                     return Ok(true);
                 }
                 // A server that grants nothing, like a standby, gives no second holder.
@@ -187,12 +188,12 @@ impl Trial<'_> {
         let (turn, started) = (WaitFor::Turn(self.waiter.level), BootInstant::now());
         thread::scope(|scope| {
             let watch = thread::Builder::new().spawn_scoped(scope, || {
-                retry(settings, store, || store.await_change(key, &turn, Some(WATCH))).map(|()| BootInstant::now())
+                retry(settings, store, || store.wait(key, &turn, Some(WATCH))).map(|()| BootInstant::now())
             });
             let watch = watch
                 .map_err(|error| StoreError::new(ErrorKind::Os, format_args!("cannot start a thread: {error}")))?;
             thread::sleep(HEAD_START);
-            retry(settings, store, || store.release(key, self.holder.level, None, REQUEST_TIMEOUT))?;
+            retry(settings, store, || store.release(Cx::within(REQUEST_TIMEOUT), key, self.holder.level, None))?;
             // A release that takes most of the time shows nothing.
             let is_slow = BootInstant::now().since(started) > WATCH / 3;
             let ended = watch.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -204,15 +205,15 @@ impl Trial<'_> {
     fn take_free_key(&mut self, keys: &[Key]) -> Result<(), StoreError> {
         for key in keys {
             self.key = key.clone();
-            if let AcquireResult::Granted(_) = self.ask(&self.holder)? {
+            if let Decision::Granted(..) = self.ask(&self.holder)? {
                 return Ok(());
             }
         }
         self.expect(false, "it grants no key")
     }
 
-    fn ask(&self, request: &AcquireRequest) -> Result<AcquireResult, StoreError> {
-        retry(self.settings, self.store, || self.store.acquire(&self.key, request, REQUEST_TIMEOUT))
+    fn ask(&self, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        retry(self.settings, self.store, || self.store.acquire(Cx::within(REQUEST_TIMEOUT), &self.key, request))
     }
 
     fn expect(&self, is_right: bool, otherwise: &str) -> Result<(), StoreError> {
@@ -223,24 +224,21 @@ impl Trial<'_> {
     }
 
     /// Requests the key through each host of the URL. Returns those that answer, and that `is_separate` selects.
-    fn ask_each_host(
-        &self,
-        is_separate: impl Fn(&dyn Store, &AcquireResult) -> bool,
-    ) -> Result<Vec<String>, StoreError> {
+    fn ask_each_host(&self, is_separate: impl Fn(&dyn Store, &Decision) -> bool) -> Result<Vec<String>, StoreError> {
         let mut separate = Vec::new();
         for url in self.settings.store.value.each_host() {
             let (host, request) =
                 (store::open(&url, OpenMode::Look, SHORT_TIMEOUT)?, request(self.ttl, WaitMode::None)?);
-            match host.acquire(&self.key, &request, SHORT_TIMEOUT) {
+            match host.acquire(Cx::within(SHORT_TIMEOUT), &self.key, &request) {
                 Ok(result) => {
-                    separate.extend(is_separate(&*host, &result).then(|| host.describe()));
+                    separate.extend(is_separate(&*host, &result).then(|| host.describe().to_owned()));
                     // The lease ends by itself, too.
-                    let _ = host.release(&self.key, request.level, None, SHORT_TIMEOUT);
+                    let _ = host.release(Cx::within(SHORT_TIMEOUT), &self.key, request.level, None);
                 }
                 // A host that grants nothing, like a standby, gives no second holder.
                 Err(error) => log::debug!("{error}"),
             }
-            host.close();
+            host.connections().close();
         }
         Ok(separate)
     }

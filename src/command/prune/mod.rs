@@ -21,7 +21,7 @@ use crate::holder::{gave_up_on, pauses};
 use crate::model::{Fence, Key, Record, Timestamp, matches};
 use crate::os::clock;
 use crate::output::{self, Level};
-use crate::store::{ErrorKind, OpenMode, Reach, Store, StoreError};
+use crate::store::{Cx, ErrorKind, OpenMode, Scope, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::many_keys::change_each;
 use crate::view::messages;
@@ -64,7 +64,7 @@ pub(super) fn prune(prune: &args::Prune, settings: &Settings) -> Result<ExitStat
     }
     let store = connect::open(settings, OpenMode::Look)?;
     let timeout = settings.store_timeout.value;
-    let checked = store.check_deletion((!prune.dry_run).then_some(timeout));
+    let checked = store.admin().check_deletion((!prune.dry_run).then_some(timeout));
     let least_age = checked.map_err(|error| gave_up_on(error, timeout))?;
     let rule = Rule { unused_for, deletes_build_numbers: prune.build_numbers, deletes_successes: prune.successes };
     let mut pruning = Pruning { settings, store: &*store, rule, spared: Spared::default(), error: None };
@@ -108,7 +108,7 @@ impl Pruning<'_> {
             }
         };
         let ReadResult { records: mut old, gaps } =
-            KeyFilter::Matching(patterns.into()).fold(Reader::new(settings, store), Reach::All, keep_if_old)?;
+            KeyFilter::Matching(patterns.into()).fold(Reader::new(settings, store), Scope::All, keep_if_old)?;
         for _ in &gaps.unreadable {
             self.spared.add(Reason::Unreadable);
         }
@@ -143,7 +143,7 @@ impl Pruning<'_> {
             let is_unused = |record: &Record| {
                 LastActivity::of(record) == *activity && rule.reason_to_spare(record, store.now()).is_none()
             };
-            store.delete_if(key, &is_unused).map_err(|error| match error.kind() {
+            store.delete_if(Cx::default(), key, &is_unused).map_err(|error| match error.kind() {
                 // The server would refuse all other keys, too.
                 ErrorKind::Refused => refusal.get_or_init(|| error).clone(),
                 _ => error,
@@ -159,8 +159,8 @@ impl Pruning<'_> {
             }
         }
         if let Some(error) = errors.first() {
-            let words = format!("{error}; {} could not be deleted", messages::count(errors.len() as u64, "old key"));
-            self.error = Some(StoreError { words, ..error.clone() });
+            let message = format!("{error}; {} could not be deleted", messages::count(errors.len() as u64, "old key"));
+            self.error = Some(StoreError { message, ..error.clone() });
         }
         deleted
     }

@@ -13,7 +13,7 @@ use crate::holder::{Lease, new_lease_id};
 use crate::model::{AcquireRequest, Decision, Holder, Key, LeaseId, LevelId, Mode, Obstacle, Record, Refusal, Terms};
 use crate::os::clock::{self, BootInstant};
 use crate::store::retry::backoff_time;
-use crate::store::{ErrorKind, Store, StoreError, WaitFor};
+use crate::store::{Cx, ErrorKind, Store, StoreError, WaitFor};
 
 /// The shortest and the longest pause between two reads of a client that waits outside the queue, on a fast store.
 const INSIDE_POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(200));
@@ -143,7 +143,7 @@ impl Claim {
                 return Ok(TryResult::Again);
             }
             (Decision::Granted(grant, slot), _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
-            (Decision::Queued(kept), _) => return self.queued(kept),
+            (Decision::Queued { kept, .. }, _) => return self.queued(kept),
             (Decision::Busy(mut holders, _), _) if is_entry && !holders.is_empty() => {
                 return Ok(self.missed(holders.swap_remove(0), until));
             }
@@ -287,12 +287,12 @@ impl Goal for Claim {
         }
     }
 
-    fn try_once(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
+    fn try_once(&mut self, _: Cx, timeout: Duration) -> Result<TryResult, StoreError> {
         match &self.phase {
             Phase::Queue | Phase::Enter(_) => self.request(timeout),
             Phase::Inspect(lease) => self.inspect(*lease),
             Phase::Leave(holder) => {
-                self.store().release(&self.requester.key, self.requester.request.level, None, timeout)?;
+                self.store().release(Cx::within(timeout), &self.requester.key, self.requester.request.level, None)?;
                 self.phase = Phase::TakeOver(holder.clone());
                 Ok(TryResult::Again)
             }
@@ -304,7 +304,7 @@ impl Goal for Claim {
         let Requester { store, key, request, .. } = &self.requester;
         if let Phase::Queue = self.phase {
             let timeout = (self.terms.ignore_pause || self.terms.replace).then_some(PAUSE_POLL);
-            return store.await_change(key, &WaitFor::Turn(request.level), timeout);
+            return store.wait(key, &WaitFor::Turn(request.level), timeout);
         }
         if !self.terms.nested && !mem::replace(&mut self.has_logged, true) {
             let owner = self.terms.owner.as_deref().unwrap_or_default();

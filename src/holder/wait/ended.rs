@@ -12,8 +12,7 @@ use crate::holder::{RELEASE_TIMEOUT, RequestLimits, release_until, timed_out};
 use crate::model::{Key, LevelId, Released, WAITER_TTL};
 use crate::os::clock::BootInstant;
 use crate::os::mutex::lock;
-use crate::os::time_limit;
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::store::{Cx, ErrorKind, Query, Store, StoreError};
 
 /// The timeout of the release when a signal or an error has ended the wait.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -87,7 +86,7 @@ impl<F> Ended<F> {
                 // A waiter in a queue knows only its level.
                 let queued = level.iter().map(|(key, _)| key).filter(|_| taken.is_empty());
                 let keys: Vec<&Key> = taken.iter().map(|taken| &taken.key).chain(queued).collect();
-                let still_taken = limit.in_spare_time(|| read_if_taken(&*store, &keys));
+                let still_taken = read_if_taken(&*store, limit.last_requests(), &keys);
                 leave(LEAVE_TIMEOUT.min(limit.spare_time()));
                 still_taken.map(Answer::Busy).ok_or(error)
             }
@@ -104,7 +103,7 @@ impl<F> Ended<F> {
                     (Err(error), _) if !error.is_temporary() => Err(error),
                     (_, Some(seen)) if is_slow => Ok(seen),
                     (released, earlier) => {
-                        let read = released.and_then(|_| limit.in_spare_time(|| TakenKey::read(&*store, key)));
+                        let read = released.and_then(|_| TakenKey::read(&*store, limit.last_requests(), key));
                         // One quick answer does not show that the store has become fast.
                         read.or_else(|error| earlier.filter(|_| error.is_temporary()).ok_or(error))
                     }
@@ -145,14 +144,16 @@ fn check_alive(
 fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(), StoreError> {
     let limits = RequestLimits { overdue: timeout / 4, slow: timeout, ..last_limits(timeout) };
     let (key, end) = (key.clone(), BootInstant::now().after(timeout));
-    // A read takes no timeout, and each try may last until the end.
-    let try_once = move |store: &dyn Store, _| time_limit::apply(Some(end), || store.inspect_head(&key));
+    // Each try may last until the end.
+    let try_once = move |store: &dyn Store, cx: Cx| {
+        store.read_one(Cx { timeout: None, deadline: Some(end), ..cx }, Query::Head(&key))
+    };
     Request { store, limits, deadline: &|| end, renews: None }.send(try_once).map(drop)
 }
 
 /// Reads these keys. Returns `None` unless the store answers that each of them has a holder.
-fn read_if_taken(store: &dyn Store, keys: &[&Key]) -> Option<Vec<TakenKey>> {
-    let read = |key: &&Key| TakenKey::read(store, key).ok().filter(|taken| !taken.holders.is_empty());
+fn read_if_taken(store: &dyn Store, cx: Cx, keys: &[&Key]) -> Option<Vec<TakenKey>> {
+    let read = |key: &&Key| TakenKey::read(store, cx, key).ok().filter(|taken| !taken.holders.is_empty());
     keys.iter().map(read).collect()
 }
 

@@ -11,6 +11,7 @@ use crate::codes::log_info;
 use crate::os::clock::{self, BootInstant};
 use crate::os::mutex::lock;
 use crate::os::signal;
+use crate::store::Cx;
 
 /// The read begins at most this long before the end of `-w`.
 const MAX_LEAD: Duration = Duration::from_secs(4);
@@ -37,7 +38,7 @@ pub(super) fn schedule<F: Send + 'static>(shared: &Arc<Mutex<Wait<F>>>) -> bool 
         }
         let store = Arc::clone(&wait.store);
         drop(wait);
-        match TakenKey::read(&*store, &key) {
+        match TakenKey::read(&*store, Cx::default(), &key) {
             Ok(mut taken) => {
                 // The message counts the other waiters.
                 taken.waiting -=

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::holder::{RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts};
 use crate::os::clock::BootInstant;
-use crate::os::time_limit;
+use crate::store::Cx;
 
 /// The timeout of the first try, during which dlock does not react to signals.
 pub(super) const FIRST_TIMEOUT: Duration = Duration::from_millis(800);
@@ -106,8 +106,8 @@ impl WaitLimit {
         self.leave_by.map_or(Duration::MAX, BootInstant::left)
     }
 
-    /// Runs the last `work` of a run that has given up. Its requests fail when the run has to be done with the store.
-    pub(crate) fn in_spare_time<T>(&self, work: impl FnOnce() -> T) -> T {
-        time_limit::apply(self.leave_by, work)
+    /// Returns the context of the last requests of a run. If it has given up, they fail when it has to be done with the store.
+    pub(crate) fn last_requests(&self) -> Cx<'static> {
+        Cx::by(self.leave_by)
     }
 }

@@ -37,9 +37,8 @@ use crate::model::{Holder, Key, LevelId, Obstacle, Record, Refusal, Timestamp};
 use crate::os::clock::{self, BootInstant};
 use crate::os::mutex::lock;
 use crate::os::stdio::StdioWatch;
-use crate::os::time_limit;
 use crate::os::{signal, sys};
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::store::{Cx, ErrorKind, Query, Store, StoreError};
 
 /// How often `-v` repeats an error that goes on.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -64,7 +63,9 @@ pub(crate) trait Goal: Send + 'static {
     }
 
     /// Sends the next request. After an error it is sent again.
-    fn try_once(&mut self, timeout: Duration) -> Result<TryResult<Self::Found>, StoreError>;
+    ///
+    /// A read has the context `cx`, and a request for a key has `timeout`.
+    fn try_once(&mut self, cx: Cx, timeout: Duration) -> Result<TryResult<Self::Found>, StoreError>;
 
     /// Sleeps after [`TryResult::Taken`], until another try may succeed.
     fn watch(&mut self) -> Result<(), StoreError>;
@@ -123,8 +124,8 @@ impl TakenKey {
         }
     }
 
-    fn read(store: &dyn Store, key: &Key) -> Result<Self, StoreError> {
-        let record = store.inspect_head(key)?.unwrap_or_else(|| Record::new(key.clone()));
+    fn read(store: &dyn Store, cx: Cx, key: &Key) -> Result<Self, StoreError> {
+        let record = store.read_one(cx, Query::Head(key))?.unwrap_or_else(|| Record::new(key.clone()));
         let taken = Self::of(&record, store.now());
         Ok(Self { record: Some(Box::new(record)), ..taken })
     }
@@ -152,9 +153,9 @@ pub(crate) struct Wait<F = Infallible> {
 }
 
 /// Performs a step. The result is `None` after a watch or a sleep.
-pub(crate) fn perform<G: Goal>(goal: &mut G, step: Step) -> Result<Option<TryResult<G::Found>>, StoreError> {
+pub(crate) fn perform<G: Goal>(goal: &mut G, cx: Cx, step: Step) -> Result<Option<TryResult<G::Found>>, StoreError> {
     match step {
-        Step::Try(timeout) => return goal.try_once(timeout).map(Some),
+        Step::Try(timeout) => return goal.try_once(cx, timeout).map(Some),
         Step::Watch(delay) => {
             clock::sleep(delay);
             goal.watch()?;
@@ -244,7 +245,7 @@ pub(crate) fn wait<G: Goal>(
     let stdio = StdioWatch::new();
     let (mut wait, mut step) = Wait::start(&goal, limit);
     if G::STARTS_QUICKLY && matches!(step, Step::Try(_)) {
-        let result = perform(&mut goal, step);
+        let result = perform(&mut goal, Cx::default(), step);
         step = wait.advance(&goal, result);
     }
     let wait = Arc::new(Mutex::new(wait));
@@ -253,7 +254,7 @@ pub(crate) fn wait<G: Goal>(
         let mut end_of_step = if G::STARTS_QUICKLY { None } else { limit.end_of_first_read(BootInstant::now()) };
         let run = move || {
             while step != Step::Stop {
-                let result = time_limit::apply(end_of_step.take(), || perform(&mut goal, step));
+                let result = perform(&mut goal, Cx::by(end_of_step.take()), step);
                 let was_try = matches!(step, Step::Try(_));
                 step = lock(&wait).advance(&goal, result);
                 if was_try || !matches!(step, Step::Try(_)) {

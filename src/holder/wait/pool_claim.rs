@@ -13,7 +13,7 @@ use super::pool_watch::{MAX_PAUSE, PoolWatch, Reopen};
 use super::{Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Terms, WaitMode};
 use crate::os::clock::BootInstant;
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Store, StoreError};
 
 /// A client that wants any one of several keys.
 pub(crate) struct PoolClaim {
@@ -127,14 +127,14 @@ impl Goal for PoolClaim {
         self.seen.len() < self.requests.len()
     }
 
-    fn try_once(&mut self, timeout: Duration) -> Result<TryResult, StoreError> {
+    fn try_once(&mut self, cx: Cx, timeout: Duration) -> Result<TryResult, StoreError> {
         let Some((key, claim)) = &mut self.claim else {
-            let records = self.watch.read()?;
+            let records = self.watch.read(cx)?;
             self.seen = records.iter().map(|record| TakenKey::of(record, self.store().now())).collect();
             self.candidates = self.candidates(&records);
             return self.claim_next();
         };
-        let missed = match claim.try_once(timeout)? {
+        let missed = match claim.try_once(cx, timeout)? {
             TryResult::Done(Answer::Busy(missed)) | TryResult::Taken(missed) => missed,
             result => return Ok(result),
         };

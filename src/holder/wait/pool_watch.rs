@@ -11,7 +11,7 @@ use crate::codes::log_info;
 use crate::holder::backoff;
 use crate::model::{Key, Record};
 use crate::os::clock::{self, BootInstant, jitter};
-use crate::store::{Changed, Observer, Store, StoreError};
+use crate::store::{Changed, Cx, Observer, Query, Store, StoreError};
 
 /// The longest time between two reads of a key with an observer, which may miss a change.
 const OBSERVED_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,7 +74,7 @@ impl PoolWatch {
     /// Returns the records in the order of the keys.
     ///
     /// Leaves out the keys on a server that does not answer, as long as another server does.
-    pub(super) fn read(&mut self) -> Result<Vec<Record>, StoreError> {
+    pub(super) fn read(&mut self, cx: Cx) -> Result<Vec<Record>, StoreError> {
         let started = BootInstant::now();
         if let Some(reopen) = &self.reopen {
             self.store = reopen()?;
@@ -85,7 +85,7 @@ impl PoolWatch {
             self.all_due = started.after(OBSERVED_INTERVAL);
         }
         let mut outage = None;
-        for (key, inspected) in keys.iter().zip(self.store.inspect_all(&keys)?) {
+        for (key, inspected) in keys.iter().zip(self.store.read(cx, Query::Records(&keys))?) {
             self.records.remove(key);
             match inspected {
                 Ok(record) => {
@@ -108,7 +108,7 @@ impl PoolWatch {
             self.all_due = BootInstant::now();
         }
         if self.reopen.is_some() {
-            self.store.close();
+            self.store.connections().close();
         }
     }
 

@@ -7,14 +7,14 @@ use super::{Answer, Goal, TryResult, WaitLimit, wait};
 use crate::events::event_loop::EventLoop;
 use crate::holder::LeaseSet;
 use crate::model::{Key, LevelId};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Store, StoreError};
 
 /// Repeats `read` until the store answers it, as the first part of a wait with this `limit`.
 pub(crate) fn read<T: Send + 'static>(
     store: &Arc<dyn Store>,
     limit: &mut WaitLimit,
     events: &mut EventLoop,
-    read: impl Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static,
+    read: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<Answer<T>, StoreError> {
     let goal = ReadGoal { store: Arc::clone(store), read };
     wait(goal, *limit, &mut LeaseSet::new(Arc::clone(store)), events, &|_, _| None)?.conclude(limit)
@@ -25,7 +25,7 @@ struct ReadGoal<R> {
     read: R,
 }
 
-impl<T: Send, R: Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static> Goal for ReadGoal<R> {
+impl<T: Send, R: Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + 'static> Goal for ReadGoal<R> {
     type Found = T;
 
     const STARTS_QUICKLY: bool = false;
@@ -38,8 +38,8 @@ impl<T: Send, R: Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static> Goal 
         None
     }
 
-    fn try_once(&mut self, _: Duration) -> Result<TryResult<T>, StoreError> {
-        Ok(TryResult::Done(Answer::Found((self.read)(&*self.store)?)))
+    fn try_once(&mut self, cx: Cx, _: Duration) -> Result<TryResult<T>, StoreError> {
+        Ok(TryResult::Done(Answer::Found((self.read)(&*self.store, cx)?)))
     }
 
     fn watch(&mut self) -> Result<(), StoreError> {

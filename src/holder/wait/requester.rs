@@ -8,7 +8,7 @@ use crate::events::joint_deadline::LeaseNumber;
 use crate::holder::{Lease, pauses};
 use crate::model::{AcquireRequest, Decision, Grant, Key, Refusal, Renewed};
 use crate::os::clock::{BootInstant, Deadline};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Store, StoreError};
 
 /// Sends acquire requests for one level of a lease.
 pub(super) struct Requester {
@@ -37,14 +37,14 @@ impl Requester {
         let ttl = request.ttl.unwrap_or_default();
         // A grant that is given back would change the fence.
         if request.if_fence.is_some() && self.unanswered_since.is_none() {
-            pauses::apply(store, key, None)?;
+            pauses::apply(store, Cx::default(), key, None)?;
         }
         loop {
             // This is kept until there is a definite answer. A store that retries reports only its last try, and a
             // delayed request may still arrive while this process is queued.
             let called = BootInstant::now();
             let mut sent = *self.unanswered_since.get_or_insert(called);
-            let decision = store.decide(key, request, timeout);
+            let decision = store.acquire(Cx::within(timeout), key, request);
             if decision.is_err() {
                 self.failed_since.get_or_insert(called);
             }
@@ -62,14 +62,14 @@ impl Requester {
                 return Ok((decision, sent));
             }
             let sent = BootInstant::now();
-            let renewed = store.renew(key, request.level, ttl, timeout)?;
+            let renewed = store.renew(Cx::within(timeout), key, request.level, ttl)?.result;
             self.unanswered_since = None;
             match renewed {
                 Renewed::Until(_) => return Ok((decision, sent)),
                 Renewed::Revoked => {
                     // The lease was revoked before its holder knew of it. The level is not requested again, because a
                     // delayed release of it could end the new lease.
-                    store.release(key, request.level, None, timeout)?;
+                    store.release(Cx::within(timeout), key, request.level, None)?;
                     return Ok((Decision::Refused(Refusal::Lost), sent));
                 }
                 Renewed::NotYours => {}
@@ -102,7 +102,7 @@ impl Requester {
 
     /// Releases a level that was refused. If that fails, the store removes what is left of it by itself.
     pub(super) fn take_back(&self, timeout: Duration) {
-        if let Err(error) = self.store.release(&self.key, self.request.level, None, timeout) {
+        if let Err(error) = self.store.release(Cx::within(timeout), &self.key, self.request.level, None) {
             log_info!(NotReleased, "cannot take back the request for '{}': {error}", self.key);
         }
     }

@@ -77,7 +77,7 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
     };
     Ok(match decision {
         Decision::Granted(..) => Outlook::Free(record.key.clone()),
-        Decision::Queued(_) => unreachable!("the request does not wait"),
+        Decision::Queued { .. } => unreachable!("the request does not wait"),
         Decision::Busy(mut holders, waiting) => {
             holders.retain(|holder| holder.pause.is_none() || !options.requester.terms.ignore_pause);
             let taken = TakenKey { holders, ..TakenKey::of(record, store.now()) };

@@ -17,7 +17,7 @@ use crate::holder::host_time;
 use crate::job::{Check, Memory, Rule, Stage, Verdict};
 use crate::model::{Record, Timestamp};
 use crate::output::{self, print};
-use crate::store::{FileBackend, OpenMode, Store};
+use crate::store::{Cx, FileBackend, OpenMode, Store};
 use crate::view::key_filter::KeyFilter;
 
 /// How many scheduled times are shown.
@@ -61,13 +61,13 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
     plan.resolve_nesting_for_dry_run(store)?;
     acquire::check_mode(&plan.options.request, store)?;
     let filter = KeyFilter::Named(plan.keys());
-    let records = retry(&plan.settings, store, || filter.read(store)?.complete())?;
+    let records = retry(&plan.settings, store, || filter.read(store, Cx::default())?.complete())?;
     let main =
         records.iter().find(|record| record.key == plan.options.request.key).expect("each named key has a record");
     plan.find_job(Some(main))?;
     let outlook = keys::outlook(plan, store, &records)?;
     let verdict = ask_job(plan, store, main, &outlook)?.unwrap_or_else(|| outlook.describe(plan));
-    Ok(match retry(&plan.settings, store, || store.missing_setup())? {
+    Ok(match retry(&plan.settings, store, || store.admin().missing_setup())? {
         Some(missing) => format!("{verdict}; there is no {missing} yet, and dlock may create it"),
         None => verdict,
     })
@@ -76,7 +76,7 @@ fn ask_store(plan: &mut Plan) -> Result<String, ExitError> {
 /// Returns what the run would do, or `None` if its job leaves that to its keys. Prints the warnings of the job.
 fn ask_job(plan: &Plan, store: &dyn Store, record: &Record, outlook: &Outlook) -> Result<Option<String>, ExitError> {
     let Some(job) = &plan.job else { return Ok(None) };
-    let clocks = retry(&plan.settings, store, || job.clocks(store, !record.fence.is_none()))?;
+    let clocks = retry(&plan.settings, store, || job.clocks(store, Cx::default(), !record.fence.is_none()))?;
     let check =
         Check { line: &job.line, record, clocks, stage: Stage::Early, is_first: true, memory: Memory::default() };
     let decision = check.predict(matches!(outlook, Outlook::Free(_)));

@@ -261,7 +261,7 @@ pub(crate) fn release_all(
         return None;
     }
     let lost = release_each(&mut leases, ending, error_reported);
-    leases.store().close();
+    leases.store().connections().close();
     lost
 }
 

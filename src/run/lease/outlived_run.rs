@@ -7,7 +7,7 @@ use super::stop::Stop;
 use crate::config::EnclosingLeases;
 use crate::exit::Code;
 use crate::model::{CommandExit, Event, EventKind, Key, LeaseId, Record};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Query, Store, StoreError};
 
 /// The state of the lease of an enclosing run or of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub(crate) enum Fate {
 
 impl Fate {
     /// Reads the state of `lease` from the record of `key`.
-    pub(crate) fn read(store: &dyn Store, key: &Key, lease: LeaseId) -> Result<Self, StoreError> {
-        Ok(store.inspect(key)?.map_or(Self::Lost, |record| Self::of(&record, lease)))
+    pub(crate) fn read(store: &dyn Store, cx: Cx, key: &Key, lease: LeaseId) -> Result<Self, StoreError> {
+        Ok(store.read_one(cx, Query::Record(key))?.map_or(Self::Lost, |record| Self::of(&record, lease)))
     }
 
     /// Finds the state of `lease` before a wait.
@@ -38,7 +38,7 @@ impl Fate {
             return Ok(Self::Held);
         }
         let key = key.clone();
-        let fate = preparation.read(move |store| Self::read(store, &key, lease))?;
+        let fate = preparation.read(move |store, cx| Self::read(store, cx, &key, lease))?;
         Ok(fate.unwrap_or(Self::Held))
     }
 

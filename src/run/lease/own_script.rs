@@ -9,13 +9,14 @@ use crate::config::RequestOptions;
 use crate::holder::wait::TakenKey;
 use crate::keeper::kept;
 use crate::model::{Holder, Key, LeaseId, Mode, OwnerInfo, Terms};
-use crate::store::{Store, StoreError};
+use crate::store::{Cx, Query, Store, StoreError};
 
 /// Returns the key among `keys` that a script has acquired with this `lease`, if a run with these terms needs that lease.
 ///
 /// A lost lease counts, so that the store refuses the run. A released lease does not.
 pub(crate) fn key_of(
     store: &dyn Store,
+    cx: Cx,
     keys: &[Key],
     lease: LeaseId,
     terms: &Terms,
@@ -27,7 +28,7 @@ pub(crate) fn key_of(
     };
     let short = lease.short();
     for key in keys {
-        let Some(record) = store.inspect_head(key)? else { continue };
+        let Some(record) = store.read_one(cx, Query::Head(key))? else { continue };
         let of_event = || record.known_events().into_iter().find(|event| event.lease == short).map(|event| &event.info);
         if let Some(info) = record.hold(lease).map(|holder| &holder.info).or_else(of_event) {
             return Ok((is_open(info) && Fate::of_script(&record, lease) != Fate::Finished).then(|| key.clone()));

@@ -10,7 +10,7 @@ use crate::connect::{self, StoredId};
 use crate::events::event_loop::EventLoop;
 use crate::holder::wait::{self, Answer, WaitLimit};
 use crate::model::Key;
-use crate::store::{OpenMode, Store, StoreError};
+use crate::store::{Cx, OpenMode, Store, StoreError};
 
 /// An open store, and the wait that is about to begin there.
 pub(crate) struct Preparation<'a> {
@@ -33,18 +33,18 @@ pub(crate) fn prepare<'a>(
     let store = connect::open_store(settings, first_mode)?;
     if settings.store.value.has_plugin() {
         // The time of the plug-in says nothing about the store, so the limit does not learn it.
-        let login = wait::read(&store, &mut { *limit }, events, |store| store.connections().log_in())?;
+        let login = wait::read(&store, &mut { *limit }, events, |store, _| store.connections().log_in())?;
         if let Answer::Signal(signal) = login {
-            store.close();
+            store.connections().close();
             return Err(Stop::Signal(signal));
         }
     }
     let mut preparation = Preparation { store, limit, events };
     if let Some(wanted) = &settings.store_id {
         let beside = key.cloned();
-        match preparation.read(move |store| StoredId::read(store, beside.as_ref()))? {
+        match preparation.read(move |store, cx| StoredId::read(store, cx, beside.as_ref()))? {
             Some(found) => found.check(&*preparation.store, wanted)?,
-            None => connect::check_id(settings, &*preparation.store, key)?,
+            None => connect::check_id(settings, &*preparation.store, Cx::default(), key)?,
         }
     }
     if first_mode != mode {
@@ -57,7 +57,7 @@ impl Preparation<'_> {
     /// Sends the requests of `read`, and retries them like those of the wait. Returns `None` if the time is over.
     pub(crate) fn read<T: Send + 'static>(
         &mut self,
-        read: impl Fn(&dyn Store) -> Result<T, StoreError> + Send + 'static,
+        read: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<Option<T>, Stop> {
         match wait::read(&self.store, self.limit, self.events, read)? {
             Answer::Found(found) => Ok(Some(found)),

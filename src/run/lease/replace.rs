@@ -10,7 +10,7 @@ use crate::exit::ExitError;
 use crate::holder::pauses;
 use crate::job;
 use crate::model::{Key, Obstacle, Record, Timestamp};
-use crate::store::Store;
+use crate::store::{Cx, Query, Store};
 
 /// What a request may replace.
 enum Replaceable {
@@ -44,12 +44,12 @@ pub(crate) fn restrict(
     let main = options.key.clone();
     let terms = options.requester.terms.clone();
     let request = acquire::new_request(options, &*preparation.store)?;
-    let reach = move |store: &dyn Store| {
+    let reach = move |store: &dyn Store, cx: Cx| {
         let mut records = Vec::new();
         for key in &keys {
             // The key may have had only holders that ignore pauses.
-            pauses::apply(store, key, None)?;
-            records.extend(store.inspect_head(key)?);
+            pauses::apply(store, cx, key, None)?;
+            records.extend(store.read_one(cx, Query::Head(key))?);
         }
         let is_nested = records.iter().flat_map(|record| &record.holders).any(enclosing_run::surrounds_this_process);
         let obstacle = records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&request));

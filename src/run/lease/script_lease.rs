@@ -5,7 +5,12 @@ use crate::config::LeaseName;
 use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::model::{Holder, Record};
-use crate::store::Store;
+use crate::store::{Cx, Query, Store};
+
+/// Returns the context of requests on behalf of the lease with this name.
+pub(crate) fn context(name: &LeaseName) -> Cx<'_> {
+    Cx { own_level: name.id.map(|id| (&name.key, id)), ..Cx::default() }
+}
 
 /// Returns the lease with this name, if it holds the key.
 pub(crate) fn find<'a>(record: &'a Record, name: &LeaseName) -> Option<&'a Holder> {
@@ -25,7 +30,7 @@ pub(crate) fn find<'a>(record: &'a Record, name: &LeaseName) -> Option<&'a Holde
 /// # Errors
 /// An [`ExitError`] with code 64 if the lease belongs to a `dlock run`, which renews and releases it itself.
 pub(crate) fn read(settings: &Settings, store: &dyn Store, name: &LeaseName) -> Result<Option<Holder>, ExitError> {
-    let record = crate::connect::retry(settings, store, || store.inspect_head(&name.key))?;
+    let record = crate::connect::retry(settings, store, || store.read_one(context(name), Query::Head(&name.key)))?;
     let hold = record.as_ref().and_then(|record| find(record, name));
     if let Some(hold) = hold.filter(|hold| hold.is_of_run()) {
         let (lease, key) = (hold.lease.short(), &name.key);

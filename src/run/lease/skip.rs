@@ -6,9 +6,7 @@ use crate::codes::{MessageCode, log_info};
 use crate::config::RequestOptions;
 use crate::exit::ExitStatus;
 use crate::model::{Holder, Key, OwnerInfo, RefusedRun, SkipReason};
-use crate::os::clock::BootInstant;
-use crate::os::time_limit;
-use crate::store::Store;
+use crate::store::{Cx, Edit, Store};
 
 /// How long a skipped run may take to leave a trace.
 const TRACE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -30,8 +28,6 @@ pub(crate) struct Skip {
 pub(crate) struct Trace {
     key: Key,
     run: RefusedRun,
-    /// The time limit of the step that has skipped the run. A step that has given up a wait has little time left.
-    end: Option<BootInstant>,
 }
 
 impl Skip {
@@ -59,7 +55,7 @@ impl Skip {
         let mut options = main.clone();
         options.requester.busy_key = Some(further.key.clone());
         let trace = Trace::new(&options, &self.reason, further.run.by.as_ref());
-        self.traces.insert(0, Trace { end: further.end, ..trace });
+        self.traces.insert(0, trace);
     }
 
     pub(crate) fn without_trace(self) -> Self {
@@ -67,9 +63,9 @@ impl Skip {
     }
 
     /// Tells the user and the store. Returns the exit status.
-    pub(crate) fn announce(&self, store: &dyn Store) -> ExitStatus {
+    pub(crate) fn announce(&self, store: &dyn Store, cx: Cx) -> ExitStatus {
         self.log();
-        self.traces.iter().for_each(|trace| trace.write(store));
+        self.traces.iter().for_each(|trace| trace.write(store, cx));
         ExitStatus::Code(self.exit_code)
     }
 
@@ -86,15 +82,16 @@ impl Skip {
 impl Trace {
     pub(crate) fn new(options: &RequestOptions, reason: &SkipReason, by: Option<&OwnerInfo>) -> Self {
         let run = RefusedRun::new(reason.name(), &options.requester, by);
-        Self { key: options.key.clone(), run, end: time_limit::end() }
+        Self { key: options.key.clone(), run }
     }
 
     /// Stores the trace if there is time. The run ends either way, so an error only matters for `-v`.
-    pub(crate) fn write(&self, store: &dyn Store) {
-        if self.end.is_some_and(|end| end.left().is_zero()) {
+    pub(crate) fn write(&self, store: &dyn Store, cx: Cx) {
+        if cx.deadline.is_some_and(|end| end.left().is_zero()) {
             return;
         }
-        if let Err(error) = time_limit::apply(self.end, || store.note_refusal(&self.key, &self.run, TRACE_TIMEOUT)) {
+        if let Err(error) = store.edit(cx.with_timeout(TRACE_TIMEOUT), &self.key, &Edit::NoteRefusal(self.run.clone()))
+        {
             log_info!(NotNotified, "cannot record the skipped run of '{}': {error}", self.key);
         }
     }

@@ -25,7 +25,7 @@ pub enum ErrorKind {
     Stuck,
     /// The store refused the request.
     Refused,
-    /// The store is not prepared for locks; see [`set_up`](crate::store::Store::set_up).
+    /// The store is not prepared for locks; see [`set_up`](crate::store::Admin::set_up).
     Unprepared,
     /// The store or its data cannot be used, or is from a newer version of dlock.
     Unfit,
@@ -38,24 +38,19 @@ pub enum ErrorKind {
 /// The error of a store that did not do what it was asked for.
 #[derive(Clone, Debug)]
 pub struct StoreError {
-    /// The kind of error; see [`Self::kind`].
-    pub trouble: ErrorKind,
+    /// The kind of error.
+    pub kind: ErrorKind,
+    /// The message. It ends with the cause.
+    pub message: String,
     /// Whether the store may have done what it was asked for, although there was no answer.
     pub maybe_done: bool,
-    /// Whether a server refused the credentials or a permission, even if that is not why the request failed.
-    ///
-    /// With [`ErrorKind::Unfit`], the server has refused the request for a reason that dlock does not know, and that may pass.
-    /// With [`ErrorKind::Crowded`], the request has waited in vain for a table that another session has locked.
-    pub refused: bool,
-    /// The message; see [`Self::message`].
-    pub words: String,
+    /// Why a server has rejected the request, even if that is not why it failed.
+    pub rejection: Option<Rejection>,
 }
 
 /// Why a server has rejected a request.
-///
-/// The released [`StoreError`] has only one flag for these cases, so [`StoreError::rejection`] tells them apart by the kind.
-#[derive(Clone, Copy)]
-pub(in crate::store) enum Rejection {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rejection {
     /// The server has refused the credentials or a permission.
     Access,
     /// dlock does not know the reason, which may pass.
@@ -67,24 +62,20 @@ pub(in crate::store) enum Rejection {
 impl StoreError {
     /// Creates an error with a message. The store may have done what it was asked for.
     pub fn new(kind: ErrorKind, message: impl fmt::Display) -> Self {
-        Self { trouble: kind, maybe_done: true, refused: kind == ErrorKind::Refused, words: message.to_string() }
-    }
-
-    /// Returns the error of a store that has no way to delete keys.
-    pub(in crate::store) fn cannot_delete(store: &str) -> Self {
-        Self::new(ErrorKind::Unfit, format_args!("{store} cannot delete keys"))
+        let rejection = (kind == ErrorKind::Refused).then_some(Rejection::Access);
+        Self { kind, message: message.to_string(), maybe_done: true, rejection }
     }
 
     /// Returns the kind of error.
     #[must_use]
     pub const fn kind(&self) -> ErrorKind {
-        self.trouble
+        self.kind
     }
 
     /// Returns the message. It ends with the cause.
     #[must_use]
     pub fn message(&self) -> &str {
-        &self.words
+        &self.message
     }
 
     /// Returns whether a retry may help.
@@ -93,31 +84,19 @@ impl StoreError {
         matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded) || self.is_unknown()
     }
 
-    /// Returns why a server has rejected the request, or `None` if no server has.
-    pub(in crate::store) const fn rejection(&self) -> Option<Rejection> {
-        if !self.refused {
-            return None;
-        }
-        Some(match self.kind() {
-            ErrorKind::Unfit => Rejection::Unknown,
-            ErrorKind::Crowded => Rejection::LockedTable,
-            _ => Rejection::Access,
-        })
-    }
-
     /// Returns whether dlock does not know the error of the server. If it lasts, the store counts as unfit.
     pub(crate) const fn is_unknown(&self) -> bool {
-        matches!(self.rejection(), Some(Rejection::Unknown))
+        matches!(self.rejection, Some(Rejection::Unknown))
     }
 
     /// Returns whether a server has refused the credentials or a permission.
     pub(crate) const fn is_denied(&self) -> bool {
-        matches!(self.rejection(), Some(Rejection::Access))
+        matches!(self.rejection, Some(Rejection::Access))
     }
 
     /// Returns whether another session has locked a table of the store.
     pub(crate) const fn is_blocked(&self) -> bool {
-        matches!(self.rejection(), Some(Rejection::LockedTable))
+        matches!(self.rejection, Some(Rejection::LockedTable))
     }
 
     /// Returns the same error, with the knowledge that the store has done nothing.

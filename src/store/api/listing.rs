@@ -1,70 +1,46 @@
-//! The keys of a store, and the results of reading several records.
+//! What a caller can read from a store: records, and lists of keys.
 
+use super::error::StoreError;
 use crate::model::{Key, Record};
-use crate::store::{ErrorKind, StoreError};
 
-/// Selects the keys to list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// All keys that have a record.
-    All,
-    /// All keys that may be held or waited for.
-    Live,
+/// The records to read.
+#[derive(Clone, Copy, Debug)]
+pub enum Query<'a> {
+    /// The record of a key.
+    Record(&'a Key),
+    /// The same, but the end of a long queue may be missing.
+    ///
+    /// Waiters use this. If each of them read all others, the load would grow with the square of their number.
+    Head(&'a Key),
+    /// The records of several keys, in that order.
+    Records(&'a [Key]),
+    /// The record of a key that each node of a ring or a cluster has, such as the list of pauses. Other stores have one copy.
+    Copies {
+        /// The key of the copies.
+        key: &'a Key,
+        /// The key whose node is asked. With `None`, all nodes are, and those that do not answer are left out.
+        beside: Option<&'a Key>,
+    },
 }
 
-/// The keys of a store.
-#[derive(Clone, Debug, Default)]
-pub struct Listing {
-    /// The keys in sorted order.
-    pub keys: Vec<Key>,
-    /// The errors of the parts of the store that did not answer. Their keys are missing.
-    pub unseen: Vec<StoreError>,
-}
-
-impl Listing {
-    /// Adds the error of a part that did not answer.
-    pub fn miss(&mut self, error: StoreError) {
-        if self.unseen.iter().all(|known| known.message() != error.message()) {
-            self.unseen.push(error);
-        }
-    }
-}
-
-/// The result of [`Store::inspect`](crate::store::Store::inspect) for one of several keys.
+/// The record of a key, or `None` if the key was never held.
 pub type Inspected = Result<Option<Record>, StoreError>;
-
-/// Reads the records one after the other. An invalid record does not hide the others.
-pub(in crate::store) fn read_each(
-    keys: &[Key],
-    read: impl Fn(&Key) -> Result<Option<Record>, StoreError>,
-) -> Result<Vec<Inspected>, StoreError> {
-    let read = |key| match read(key) {
-        Err(error) if !matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error),
-        inspected => Ok(inspected),
-    };
-    keys.iter().map(read).collect()
-}
 
 /// The keys that a list has at least. Each value includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reach {
+pub enum Scope {
     /// The keys that are held, paused or waited for.
     Live,
     /// The keys with a schedule.
     Jobs,
+    /// All keys that have a record.
     All,
 }
 
-impl Reach {
-    /// Returns the smallest scope that has these keys.
-    pub(in crate::store) fn scope(self) -> Scope {
-        if self == Self::Live { Scope::Live } else { Scope::All }
-    }
-}
-
-impl From<Scope> for Reach {
-    fn from(scope: Scope) -> Self {
-        if scope == Scope::Live { Self::Live } else { Self::All }
+impl Scope {
+    /// Returns the scope that a store lists if it cannot select jobs.
+    pub(in crate::store) fn without_jobs(self) -> Self {
+        if self == Self::Live { Self::Live } else { Self::All }
     }
 }
 
@@ -83,7 +59,7 @@ pub struct Page {
     /// The errors of the parts of the store that did not answer.
     pub(crate) unseen: Vec<StoreError>,
     /// The keys that the whole list has. That may be more than the caller has asked for.
-    pub(crate) reach: Reach,
+    pub(crate) scope: Scope,
     /// Where the next page begins, or `None` if this is the last one.
     pub(crate) next: Option<String>,
 }
@@ -91,25 +67,24 @@ pub struct Page {
 impl Page {
     /// Returns a page of a list that has all keys.
     pub(in crate::store) const fn new(keys: Vec<Key>, next: Option<String>) -> Self {
-        Self { keys, records: Vec::new(), unnamed: Vec::new(), skipped: 0, unseen: Vec::new(), reach: Reach::All, next }
+        Self { keys, records: Vec::new(), unnamed: Vec::new(), skipped: 0, unseen: Vec::new(), scope: Scope::All, next }
     }
-}
 
-/// Reads a list from its first page to its last one. Returns the keys in sorted order.
-#[cfg(feature = "remote")]
-pub(in crate::store) fn keys_of_all_pages<E>(
-    mut read: impl FnMut(Option<&str>) -> Result<Page, E>,
-) -> Result<Vec<Key>, E> {
-    let (mut keys, mut from) = (Vec::new(), None);
-    loop {
-        let page = read(from.as_deref())?;
-        keys.extend(page.keys);
-        keys.extend(page.records.into_iter().map(|(key, _)| key));
-        from = page.next;
-        if from.is_none() {
-            keys.sort_unstable();
-            keys.dedup();
-            return Ok(keys);
+    /// Returns the only page of a store that has no list of its jobs, before any key is added.
+    pub(in crate::store) fn only(asked: Scope) -> Self {
+        Self { scope: asked.without_jobs(), ..Self::new(Vec::new(), None) }
+    }
+
+    /// Adds the error of a part of the store that did not answer.
+    pub(in crate::store) fn miss(&mut self, error: StoreError) {
+        if self.unseen.iter().all(|known| known.message() != error.message()) {
+            self.unseen.push(error);
         }
+    }
+
+    /// Adds the keys and the errors of a part of the store.
+    pub(in crate::store) fn merge(&mut self, part: Self) {
+        self.keys.extend(part.keys);
+        part.unseen.into_iter().for_each(|error| self.miss(error));
     }
 }

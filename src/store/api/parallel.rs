@@ -8,7 +8,6 @@ use std::thread;
 use crate::os::mutex::lock;
 use crate::os::progress::Progress;
 use crate::os::signal;
-use crate::os::time_limit;
 
 /// How many requests a store gets at the same time, unless it names a number.
 pub(crate) const USUAL: usize = 8;
@@ -35,7 +34,6 @@ pub(crate) fn map<T: Sync, R: Send>(
     }
     let (next, progress) = (AtomicUsize::new(0), Progress::start());
     let total = items.iter().map(&keys_in).sum();
-    let end = time_limit::end();
     let gates = [const { Mutex::new(()) }; OPENING];
     let take_turns = |number: usize| {
         let mut done = Vec::new();
@@ -43,7 +41,7 @@ pub(crate) fn map<T: Sync, R: Send>(
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(item) = items.get(index) else { return done };
-            done.push((index, time_limit::apply(end, || work(item))));
+            done.push((index, work(item)));
             drop(gate.take());
             progress.advance(keys_in(item), Some(total));
         }
@@ -69,18 +67,16 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
-    use super::{OPENING, map, time_limit};
-    use crate::os::clock::BootInstant;
+    use super::{OPENING, map};
 
     #[test]
-    fn each_thread_has_the_time_limit_of_the_caller_and_the_results_keep_their_order() {
+    fn the_results_keep_their_order() {
         let (items, together) = ((0..8).collect::<Vec<_>>(), Barrier::new(2));
         let work = |item: &usize| {
             together.wait();
-            (*item, time_limit::shorten(Duration::MAX))
+            *item
         };
-        let results = time_limit::apply(Some(BootInstant::now()), || map(&items, 2, |_| 1, work));
-        assert_eq!(results, (0..8).map(|item| (item, Duration::ZERO)).collect::<Vec<_>>());
+        assert_eq!(map(&items, 2, |_| 1, work), items);
     }
 
     #[test]

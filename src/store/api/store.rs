@@ -1,332 +1,198 @@
-//! The operations of a store, as the lock code uses them.
+//! The operations of a store, as the rest of dlock uses them.
 
-use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use super::connections::{Connections, NoConnections};
+use super::connections::Connections;
+use super::context::Cx;
 use super::diagnosis::Diagnosis;
+use super::edit::{Edit, Edited};
 use super::error::{ErrorKind, StoreError};
-use super::examination;
-use super::listing::{Inspected, Listing, Page, Reach, Scope, read_each};
+use super::listing::{Inspected, Page, Query, Scope};
 use super::observer::Observer;
+use crate::codes::log_warn_if_new;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, Mode, OwnerInfo,
-    Pause, Record, Refusal, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, CommandExit, Decision, Key, LeaseId, LevelId, Mode, Record, Released, Renewed, Timestamp,
 };
-use crate::store::StoreUrl;
+use crate::os::clock::BootInstant;
 
 /// A store of leases.
 ///
-/// A result is a definite yes or no. An error always means that the outcome is unknown. On a remote store, a method
-/// with a `within` parameter returns within that time. All other methods return within the timeout that was passed to
-/// [`open()`](crate::store::open()).
-///
-/// A store that passes requests on to another one should deny `clippy::missing_trait_methods`. If it forgets a method, the
-/// default takes the place of the other store's answer.
+/// A result is a definite yes or no. An error always means that the outcome is unknown. No method has a default, so a store
+/// that passes calls on to others cannot forget one.
 pub trait Store: Send + Sync {
-    /// Returns a text that identifies the store. It contains no password.
-    fn identity(&self) -> &str;
-
-    /// Returns the name of the store for messages.
-    fn describe(&self) -> String;
-
-    /// Uses the credentials of `url`, and of the files that it names, for new connections. It must name this store.
-    #[expect(unused_variables, reason = "a directory has no credentials")]
-    fn use_credentials(&self, url: &StoreUrl) {}
-
-    /// Returns what the store can do.
-    fn capabilities(&self) -> Capabilities;
+    /// Returns what is known of the store without a request.
+    fn info(&self) -> &StoreInfo;
 
     /// Requests a key, or repeats an earlier request.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the caller holds the key.
-    fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError>;
-
-    /// Does the same as [`Store::acquire`], but also returns the slot of a grant and the reason of a refusal.
-    ///
-    /// By default this reads the record to learn them. A quorum has to, because its nodes may give different reasons.
-    #[doc(hidden)]
-    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
-        let result = self.acquire(key, request, within)?;
-        let read = || self.inspect_head(key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
-        match (&result, request.mode) {
-            // The votes may name only the pause, which is not the reason.
-            (AcquireResult::Busy(_, waiting), _) if request.terms().ignore_pause => {
-                Ok(Decision::Busy(read()?.holders, *waiting))
-            }
-            (AcquireResult::Granted(_), Mode::Slots(_)) => Ok(read()?.explain(request, result)),
-            (AcquireResult::Refused(Refusal::Lost), _) => match read()?.explain(request, result) {
-                // The obstacle was gone when the record was read, so the caller has to ask again.
-                Decision::Refused(_) if request.level == request.lease && !request.terms().is_empty() => {
-                    let message =
-                        format!("{}: it refuses the request, but its record shows no reason", self.describe());
-                    Err(StoreError::new(ErrorKind::Unreachable, message))
-                }
-                decision => Ok(decision),
-            },
-            _ => Ok(Decision::new(result, None, None)),
-        }
-    }
-
-    /// Returns the connections to the servers of the store.
-    #[doc(hidden)]
-    fn connections(&self) -> &dyn Connections {
-        &NoConnections
-    }
-
-    /// Asks whether a client that only observes may keep its connections. A SQL database has few.
-    #[doc(hidden)]
-    fn has_spare_connections(&self) -> Result<bool, StoreError> {
-        Ok(true)
-    }
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError>;
 
     /// Extends a level of a lease by `ttl`.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the level was extended.
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError>;
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError>;
 
     /// Releases a level of a lease, or leaves the queue.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the level still exists.
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        ending: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError>;
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError>;
 
-    /// Unlocks exactly these leases, on behalf of the user `by`; see [`Record::unlock`].
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether they were unlocked.
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError>;
+    /// Makes any other change of a record.
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError>;
 
-    /// Removes a waiter from the queue; see [`Record::remove_waiter`]. Returns `false` if it has got the key.
+    /// Returns records as an operation would find them now. Changes nothing.
     ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether it was removed.
-    #[expect(unused_variables, reason = "a store of another crate may not know this")]
-    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot remove waiters", self.describe())))
-    }
+    /// Only [`Query::Records`] returns the error of a single record as its result.
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError>;
 
-    /// Keeps a key from being granted during a pause; see [`Record::pause`]. [`Store::revoke`] ends the pause.
+    /// Returns the first page of the keys that have a record, or the one that begins at `from`.
     ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the key is paused.
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError>;
-
-    /// Notes that a run did not get a key; see [`Record::note_refusal`]. A store may leave some of them out.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether that was noted.
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError>;
-
-    /// Stores the schedule of a key's job; see [`Record::set_schedule`].
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether it was stored.
-    #[expect(unused_variables, reason = "a store of another crate may not know schedules")]
-    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} does not support schedules", self.describe())))
-    }
-
-    /// Applies a note about the job of a key, as durably as a success. Returns whether it had an effect.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "a store of another crate may not know schedules")]
-    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} does not support schedules", self.describe())))
-    }
-
-    /// Removes the past of a free key; see [`Record::forget`]. Returns `false` if the key is held.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the past was removed.
-    #[expect(unused_variables, reason = "a store of another crate may not know this")]
-    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{} cannot forget keys", self.describe())))
-    }
-
-    /// Checks that [`Store::delete_if`] is safe here. With a `trial_timeout`, it may try that on data of its own, and repeats
-    /// each request for so long.
-    ///
-    /// Returns how long a key must have been unused, so that no later fencing token is lower than its last one.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "a store of another crate may not know this")]
-    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
-        Err(StoreError::cannot_delete(&self.describe()))
-    }
+    /// Fails only if no part of the store answers.
+    fn list(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, StoreError>;
 
     /// Reads the record of a key, and deletes exactly that version if it `is_unused`. Returns whether the key is gone.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "a store of another crate may not know this")]
-    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
-        Err(StoreError::cannot_delete(&self.describe()))
-    }
+    fn delete_if(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError>;
 
-    /// Returns the record of a key as an operation would find it now.
+    /// Waits until the condition `watch` may have become true, at most for `timeout`.
     ///
-    /// Returns `None` if the key was never held. Changes nothing.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the record cannot be read.
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError>;
+    /// May return too early, but never too late. Fails if changes may be missed.
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError>;
 
-    /// Returns the record of a key like [`Store::inspect`], but may leave out the end of a long queue.
-    ///
-    /// Waiters use this. If each of them read all others, the load would grow with the square of their number.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the record cannot be read.
-    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.inspect(key)
-    }
-
-    /// Returns the record of [`Key::pauses`] from the server that has `key`.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the record cannot be read.
-    #[expect(unused_variables, reason = "most stores have one list for all keys")]
-    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.inspect(&Key::pauses())
-    }
-
-    /// Returns all copies of the record of [`Key::pauses`] that can be read. They differ if a server has missed a change.
-    ///
-    /// # Errors
-    /// [`StoreError`] if none can be read.
-    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
-        Ok(self.inspect(&Key::pauses())?.into_iter().collect())
-    }
-
-    /// Returns the record of a key that each node of a ring or a cluster has: that of the node with the key `beside`, or else those of all
-    /// nodes that answer. Other stores have one record.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "most stores have one record")]
-    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
-        Ok(vec![self.inspect_head(key)?])
-    }
-
-    /// Returns the store's time as far as this process knows it.
-    ///
-    /// It serves to display ages. The store itself decides when a lease ends.
-    fn now(&self) -> Timestamp;
-
-    /// Returns the records of several keys, in the order of `keys`.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store does not answer. An error of a single record is in its own result.
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        read_each(keys, |key| self.inspect(key))
-    }
+    /// Subscribes to all changes of a key, or of all keys.
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError>;
 
     /// Asks the store for its time. This is as cheap as the cheapest request.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store does not answer.
-    fn ask_clock(&self) -> Result<Timestamp, StoreError>;
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError>;
 
-    /// Returns how wrong [`Store::ask_clock`] may be even if the answer comes at once, because of the clock's
-    /// resolution.
-    fn clock_grain(&self) -> Duration {
-        Duration::ZERO
+    /// Returns the operations for an administrator.
+    fn admin(&self) -> &dyn Admin;
+
+    /// Returns the connections to the servers of the store.
+    fn connections(&self) -> &dyn Connections;
+}
+
+/// Shorthands, which each store has. Those without a context have the default one.
+impl dyn Store + '_ {
+    /// See [`StoreInfo::identity`].
+    #[must_use]
+    pub fn identity(&self) -> &str {
+        &self.info().identity
     }
 
+    /// See [`StoreInfo::name`].
+    #[must_use]
+    pub fn describe(&self) -> &str {
+        &self.info().name
+    }
+
+    /// See [`StoreInfo::capabilities`].
+    #[must_use]
+    pub fn capabilities(&self) -> Capabilities {
+        self.info().capabilities
+    }
+
+    /// See [`Connections::now`].
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.connections().now()
+    }
+
+    /// Returns the first record of a query.
+    pub fn read_one(&self, cx: Cx, query: Query) -> Inspected {
+        self.read(cx, query)?.into_iter().next().unwrap_or(Ok(None))
+    }
+
+    /// See [`Query::Record`].
+    pub fn inspect(&self, key: &Key) -> Inspected {
+        self.read_one(Cx::default(), Query::Record(key))
+    }
+
+    /// See [`Query::Head`].
+    pub fn inspect_head(&self, key: &Key) -> Inspected {
+        self.read_one(Cx::default(), Query::Head(key))
+    }
+
+    /// See [`Query::Records`].
+    pub fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        self.read(Cx::default(), Query::Records(keys))
+    }
+
+    /// Returns the keys of all pages in sorted order.
+    pub fn keys(&self, scope: Scope) -> Result<Vec<Key>, StoreError> {
+        let (mut keys, mut from) = (Vec::new(), None);
+        loop {
+            let page = self.list(Cx::default(), scope, from.as_deref())?;
+            keys.extend(page.keys);
+            for (key, record) in page.records {
+                match record {
+                    // A file that cannot be opened may be no record at all.
+                    Err(error) if error.kind() != ErrorKind::Unfit => log_warn_if_new!(UnreadableRecord, "{error}"),
+                    _ => keys.push(key),
+                }
+            }
+            for (_, error) in page.unnamed {
+                log_warn_if_new!(UnreadableRecord, "{error}");
+            }
+            from = page.next;
+            if from.is_none() {
+                keys.sort_unstable();
+                keys.dedup();
+                return Ok(keys);
+            }
+        }
+    }
+}
+
+/// What is known of a store without a request.
+#[derive(Clone, Debug)]
+pub struct StoreInfo {
+    /// A text that identifies the store. It contains no password.
+    pub identity: String,
+    /// The name of the store in messages.
+    pub name: String,
+    /// What the store can do.
+    pub capabilities: Capabilities,
+}
+
+/// The result of [`Store::renew`].
+#[derive(Clone, Copy, Debug)]
+pub struct Renewal {
+    /// The answer of the store.
+    pub result: Renewed,
+    /// The moment from which the ttl counts. The store has read its clock for this answer no earlier.
+    ///
+    /// It is later than the call if that had to wait for a connection, for seconds on a busy SQL server. It is earlier if the
+    /// call has found that another try had renewed the lease already.
+    pub counts_from: BootInstant,
+}
+
+/// What `dlock doctor`, `dlock setup` and `dlock prune` need of a store.
+pub trait Admin {
     /// Checks whether the store is safe for locks, beyond what makes it unusable. Changes nothing.
     ///
     /// `silence` is how long the store may fail to answer before a holder's command is stopped.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store cannot be used.
-    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError>;
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, StoreError>;
 
-    /// Examines the store for `dlock doctor`, which also knows the findings of later versions.
-    #[doc(hidden)]
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.examine(silence).map(examination::Diagnosis::successor)
-    }
+    /// Prepares the store for locks, if the first lock does not do so by itself. Repeating this changes nothing.
+    ///
+    /// If held keys are in the way, it waits for their release as long as `keep_waiting` returns true.
+    fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError>;
 
-    /// Prepares the store for locks, if the first lock does not do so by itself.
-    ///
-    /// Repeating this changes nothing. If held keys are in the way, it waits for their release as long as
-    /// `keep_waiting` returns true.
-    ///
-    /// # Errors
-    /// [`StoreError`]: the store may not be ready.
-    #[expect(unused_variables, reason = "there is nothing to prepare, and so nothing to wait for")]
-    fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
-        self.ask_clock().map(|_| SetupOutcome::NotNeeded)
-    }
-
-    /// Returns a script with which an administrator can prepare the store by hand.
-    ///
-    /// Returns `None` if there is nothing to do. Sends no request to the store.
+    /// Returns a script with which an administrator can prepare the store by hand, if there is anything to do.
     fn set_up_script(&self) -> Option<String> {
         None
     }
 
     /// Returns what the store lacks and the first lock would create, such as `table 'dlock'`. Changes nothing.
     ///
-    /// # Errors
-    /// The [`StoreError`] with which that lock would fail.
-    #[doc(hidden)]
+    /// Fails as that lock would.
     fn missing_setup(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
 
-    /// Returns the keys that have a record.
+    /// Checks that [`Store::delete_if`] is safe here. With a `trial_timeout`, it may try that on data of its own, and repeats
+    /// each request for so long.
     ///
-    /// With [`Scope::Live`], keys that are neither held nor waited for may be missing.
-    ///
-    /// # Errors
-    /// [`StoreError`] if no part of the store answers.
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError>;
-
-    /// Returns the first page of a list, or the one that begins at `from`. Each page has the time limit of one request.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "the whole list is one page")]
-    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
-        let Listing { keys, unseen } = self.list(reach.scope())?;
-        Ok(Page { unseen, reach: reach.scope().into(), ..Page::new(keys, None) })
-    }
-
-    /// Subscribes to all changes of a key, or of all keys.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the store cannot be observed.
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError>;
-
-    /// Waits until the condition `watch` may have become true, at most for `timeout`.
-    ///
-    /// May return too early, but never too late.
-    ///
-    /// # Errors
-    /// [`StoreError`] if changes may be missed.
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError>;
-
-    /// Ends the sessions with a server that would otherwise report them as abandoned.
-    ///
-    /// Pending waits of holders in [`Store::await_change`] fail. The caller sends no further requests.
-    fn close(&self) {}
-
-    /// Returns a file descriptor that shows the store that the holder is alive.
-    ///
-    /// The guardian keeps it open until all processes of the command have ended. Returns `None` if the store goes by
-    /// heartbeats instead.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the descriptor cannot be opened.
-    #[expect(unused_variables, reason = "most stores notice a dead holder by its missing heartbeats")]
-    fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        Ok(None)
-    }
+    /// Returns how long a key must have been unused, so that no later fencing token is lower than its last one.
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError>;
 }
 
-/// The result of [`Store::set_up`].
+/// The result of [`Admin::set_up`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SetupOutcome {
     /// The store needs no preparation.
@@ -337,7 +203,7 @@ pub enum SetupOutcome {
     Held(Vec<Key>),
 }
 
-/// The condition that [`Store::await_change`] waits for.
+/// The condition that [`Store::wait`] waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitFor {
     /// The waiter with this level may take the key.
@@ -365,6 +231,10 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
+    /// The capabilities of most servers.
+    pub const OF_SERVER: Self =
+        Self { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO };
+
     /// Returns whether a key can be held in this mode.
     #[must_use]
     pub fn allow(self, mode: Mode) -> bool {

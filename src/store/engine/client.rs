@@ -12,9 +12,9 @@ use super::rationing::Rationing;
 use super::snapshot::Snapshot;
 use crate::model::{Key, LevelId, Timestamp};
 use crate::os::clock::{self, BootInstant};
-use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::{ConnectionPool, PooledConnection};
+use crate::store::{Capabilities, Cx, StoreInfo, lock};
 
 /// How long a process that ends waits for the threads that watch its leases.
 const LAST_WORDS: Duration = Duration::from_millis(50);
@@ -24,8 +24,7 @@ const MAX_IDLE: Duration = Duration::from_secs(8);
 
 /// The state of a backend with connections of the type `C`, and with records whose versions have the type `V`.
 pub(in crate::store) struct Client<C, V> {
-    pub(super) identity: String,
-    pub(super) description: String,
+    pub(in crate::store) info: StoreInfo,
     /// Whether a change of a key creates missing tables or buckets.
     pub(in crate::store) creates_store: bool,
     /// The time limit of an operation, unless the caller sets another one.
@@ -57,11 +56,10 @@ pub(super) struct Written<V> {
 }
 
 impl<C: PooledConnection, V> Client<C, V> {
-    /// Creates the state for a store with this `identity`, and this `description` in messages.
-    pub(in crate::store) fn new(identity: String, description: String, creates_store: bool, timeout: Duration) -> Self {
+    /// Creates the state for a store with this `identity`, and this `name` in messages.
+    pub(in crate::store) fn new(identity: String, name: String, creates_store: bool, timeout: Duration) -> Self {
         Self {
-            identity,
-            description,
+            info: StoreInfo { identity, name, capabilities: Capabilities::OF_SERVER },
             creates_store,
             timeout,
             idle: ConnectionPool::default(),
@@ -76,6 +74,20 @@ impl<C: PooledConnection, V> Client<C, V> {
             yielding: Mutex::default(),
             was_served: AtomicBool::new(false),
             retry_at: Mutex::default(),
+        }
+    }
+
+    /// Sets the shortest lease that the server grants.
+    pub(in crate::store) const fn with_least_ttl(mut self, least_ttl: Duration) -> Self {
+        self.info.capabilities.least_ttl = least_ttl;
+        self
+    }
+
+    /// Keeps the connection of a call that has ended, for the next one.
+    pub(in crate::store) fn keep(&self, cx: Cx, connection: C) {
+        // Another try was faster, maybe because this connection leads to a former primary.
+        if !cx.is_abandoned() {
+            self.idle.keep(connection);
         }
     }
 

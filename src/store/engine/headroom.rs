@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::Waits;
-use super::remote::Failure;
+use super::backend::Failure;
 use crate::os::clock::BootInstant;
 use crate::store::lock;
 
@@ -50,7 +50,7 @@ impl Headroom {
 }
 
 /// Closes the connections of a holder whose command has just started, if the server is nearly full.
-pub(super) fn begin<S: Waits>(server: &S, until: BootInstant) {
+pub(in crate::store) fn make_way<S: Waits>(server: &S, until: BootInstant) {
     let began = BootInstant::now();
     // Without an answer, the holder keeps its connection.
     let has_left = server.headroom(until).is_ok_and(|headroom| headroom.is_some_and(Headroom::is_tight));

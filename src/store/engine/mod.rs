@@ -2,15 +2,16 @@
 //!
 //! | trait | what a backend provides |
 //! |---|---|
-//! | [`Remote`] | its name, its errors, its keys, its clock and its diagnosis |
+//! | [`Backend`] | its errors, its keys, its clock and its diagnosis |
 //! | [`Server`] | a connection, a read of a record, and a write on the condition that the record is unchanged |
 //! | [`Transactions`] | optional: row locks in place of that condition, and what to do after an error |
 //! | [`Waits`] | optional: notifications in place of polling |
 //! | [`Overflow`] | optional: a place for the waiters of a long queue outside of the record |
 //!
-//! A type with these traits is a [`RecordBackend`](super::RecordBackend). `simulation/memory.rs` is the shortest example.
-//! etcd keeps liveness in leases of the server, so it implements [`Operations`] itself, around the same loops.
+//! A type with these traits is a [`Store`](super::Store). `simulation/memory.rs` is the shortest example. etcd keeps
+//! liveness in leases of the server, so it only implements [`Backend`], around the same loops.
 
+mod backend;
 pub(super) mod backoff;
 mod client;
 mod coarse_clock;
@@ -23,7 +24,6 @@ mod polling;
 pub(super) mod precedence;
 mod rationing;
 mod recent_writes;
-mod remote;
 mod server;
 #[cfg(test)]
 mod simulation;
@@ -32,17 +32,18 @@ mod transact;
 mod wait;
 mod wait_plan;
 
+pub use self::backend::Transact;
+pub(super) use self::backend::{Backend, Failure, PollingObserver};
 pub(super) use self::backoff::{Backoff, Delay};
 pub(super) use self::client::Client;
 pub(super) use self::coarse_clock::CoarseTime;
-pub(super) use self::headroom::Headroom;
+pub(super) use self::headroom::{Headroom, make_way};
 pub(super) use self::overflow::{Entry, Overflow, Place, QueueLimits, Refill};
 pub(super) use self::plan::Write;
 pub(super) use self::polling::Polling;
 pub(super) use self::recent_writes::RecentWrites;
-pub(super) use self::remote::{Operations, PollingObserver, Remote};
-pub(super) use self::server::{Read, Server, Swapped};
+pub(super) use self::server::{Read, Server, Swapped, delete_record, read_records, use_engine};
 pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};
-pub(super) use self::transact::{Admission, Begun, Call, Transacted, Transactions, repeat};
-pub(super) use self::wait::{POLL, POLL_AT_HEAD, Sleep, Sleeper, Wait, Waits, Woken, sleep_until_due};
+pub(super) use self::transact::{Admission, Begun, Call, Transacted, Transactions, change, repeat};
+pub(super) use self::wait::{POLL, POLL_AT_HEAD, Sleep, Sleeper, Wait, Waits, Woken, sleep_until_due, wait};
 pub(super) use self::wait_plan::{WaitPlan, Yields};

@@ -14,15 +14,15 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use super::backend::Failure;
 use super::plan::Write;
-use super::remote::Failure;
 use super::server::Server;
 use super::snapshot::Snapshot;
 use super::transact::Call;
 use super::wait::{POLL, Wait, Woken};
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
 use crate::os::clock::{self, BootInstant, jitter};
-use crate::store::{WaitFor, lock};
+use crate::store::{Cx, WaitFor, lock};
 
 /// How often a waiter renews its entry. Up to half as much is added at random.
 const RENEW_INTERVAL: Duration = WAITER_TTL.checked_div(3).expect("a divisor");
@@ -138,8 +138,9 @@ pub(in crate::store) trait Overflow: Server {
         connection: &mut Self::Connection,
         record: &mut Record,
         now: Timestamp,
+        cx: Cx,
     ) -> Result<(), Failure<Self>> {
-        let entries = self.read_entries(connection, &record.key, None, self.until())?;
+        let entries = self.read_entries(connection, &record.key, None, cx.end())?;
         append(record, &entries, now);
         Ok(())
     }

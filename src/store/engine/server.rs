@@ -1,17 +1,14 @@
 //! The single calls that every server has, and the use of its connections.
 
-use super::headroom;
+use super::backend::{Backend, Failure};
 use super::overflow::Overflow;
 use super::plan::Write;
-use super::remote::{Failure, Operations, Remote};
 use super::snapshot::Snapshot;
-use super::transact::{self, Call, Transactions};
-use super::wait::{self, Wait, Waits};
-use crate::model::{Clock, EventKind, Key, LevelState, Record};
+use crate::model::{EventKind, Key, LevelState, Record};
 use crate::os::clock::BootInstant;
 use crate::store::net::error::RequestError;
 use crate::store::net::socket::Endpoint;
-use crate::store::{Inspected, OwnLevel};
+use crate::store::{Cx, Inspected};
 
 /// The result of a write.
 pub(in crate::store) enum Swapped<V> {
@@ -27,16 +24,16 @@ pub(in crate::store) enum Swapped<V> {
 }
 
 /// The result of a read of one record; `None` if there is nothing to change or to wait for.
-pub(in crate::store) type Read<S> = Result<Option<Snapshot<<S as Remote>::Version>>, Failure<S>>;
+pub(in crate::store) type Read<S> = Result<Option<Snapshot<<S as Backend>::Version>>, Failure<S>>;
 
 /// A server that keeps one record for each key.
-pub(in crate::store) trait Server: Remote {
-    /// Whether [`Remote::error`] turns to another server. Any failed request then fails a read of many keys, so that the
+pub(in crate::store) trait Server: Backend {
+    /// Whether [`Backend::error`] turns to another server. Any failed request then fails a read of many keys, so that the
     /// caller repeats it there.
     const FAILS_OVER: bool = false;
 
     /// Opens a connection and logs in.
-    fn connect(&self, until: BootInstant) -> Result<Self::Connection, Failure<Self>>;
+    fn connect(&self, cx: Cx) -> Result<Self::Connection, Failure<Self>>;
 
     /// Returns the server at the other end of a connection.
     fn endpoint(connection: &Self::Connection) -> &Endpoint;
@@ -69,8 +66,11 @@ pub(in crate::store) trait Server: Remote {
     ) -> Result<bool, Failure<Self>>;
 
     /// Reads the records of keys. Each key has a result of its own, so that a malformed record does not hide the others.
+    ///
+    /// The first request has to end by `until`. Further ones get their time from the context.
     fn read_many(
         &self,
+        _cx: Cx,
         connection: &mut Self::Connection,
         keys: &[Key],
         until: BootInstant,
@@ -78,13 +78,13 @@ pub(in crate::store) trait Server: Remote {
         keys.iter().map(|key| of_one_key::<Self>(self.read(connection, key, until))).collect()
     }
 
-    /// Returns whether a server has the lease that this thread renews or releases.
+    /// Returns whether a server has the lease on whose behalf the call is made.
     ///
     /// Such a server has followed the one that granted the lease. The id of a store proves less, since an old copy has it, too.
     /// The server may lack the holders of other keys, so the connection must serve no other request.
-    fn has_own_lease(&self, connection: &mut Self::Connection, until: BootInstant) -> Result<bool, Failure<Self>> {
-        let Some((key, level)) = OwnLevel::get() else { return Ok(false) };
-        let Some(record) = self.read(connection, &key, until)?.and_then(Snapshot::into_record) else {
+    fn has_own_lease(&self, connection: &mut Self::Connection, cx: Cx) -> Result<bool, Failure<Self>> {
+        let Some((key, level)) = cx.own_level else { return Ok(false) };
+        let Some(record) = self.read(connection, key, cx.end())?.and_then(Snapshot::into_record) else {
             return Ok(false);
         };
         // The answer to a release may have been lost.
@@ -94,115 +94,157 @@ pub(in crate::store) trait Server: Remote {
     }
 
     /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.
-    #[expect(unused_variables, reason = "only a rollback takes time")]
-    fn put_back(&self, connection: Self::Connection, failure: Option<&Failure<Self>>, until: BootInstant) {
+    fn put_back(&self, connection: Self::Connection, failure: Option<&Failure<Self>>, cx: Cx) {
         if failure.is_none() {
-            self.client().idle.keep(connection);
+            self.client().keep(cx, connection);
         }
     }
 
     /// Runs `work` on an idle connection, preferably one with this `channel`, or on a new one. Returns the connection, too.
     ///
-    /// `work` may run twice, so it must be read-only or idempotent.
+    /// `work` gets the end of the operation. It may run twice, so it must be read-only or idempotent.
     fn take_connection<T>(
         &self,
         channel: Option<&str>,
-        until: BootInstant,
-        mut work: impl FnMut(&mut Self::Connection) -> Result<T, Failure<Self>>,
+        cx: Cx,
+        mut work: impl FnMut(&mut Self::Connection, BootInstant) -> Result<T, Failure<Self>>,
     ) -> Result<(Self::Connection, T), Failure<Self>> {
-        let work = |mut connection| match work(&mut connection) {
+        let until = cx.end();
+        let cx = cx.with_end(until);
+        let work = |mut connection| match work(&mut connection, until) {
             Ok(done) => Ok((connection, done)),
-            Err(failure) => Err(self.give_up(connection, failure, until)),
+            Err(failure) => Err(self.give_up(connection, failure, cx)),
         };
-        self.client().idle.with(channel, 0, || self.connect(until), work)
+        self.client().idle.with(channel, 0, || self.connect(cx), work)
     }
 
     /// Runs `work` like [`Self::take_connection`], and returns the connection to the pool.
     fn with_connection<T>(
         &self,
-        until: BootInstant,
-        work: impl FnMut(&mut Self::Connection) -> Result<T, Failure<Self>>,
+        cx: Cx,
+        work: impl FnMut(&mut Self::Connection, BootInstant) -> Result<T, Failure<Self>>,
     ) -> Result<T, Failure<Self>> {
-        let (connection, done) = self.take_connection(None, until, work)?;
-        self.put_back(connection, None, until);
+        let cx = cx.with_end(cx.end());
+        let (connection, done) = self.take_connection(None, cx, work)?;
+        self.put_back(connection, None, cx);
         Ok(done)
     }
 
     /// Ends the use of a connection after a failure, and adds its server to the failure.
-    fn give_up(&self, connection: Self::Connection, failure: Failure<Self>, until: BootInstant) -> Failure<Self> {
+    fn give_up(&self, connection: Self::Connection, failure: Failure<Self>, cx: Cx) -> Failure<Self> {
         let failure = failure.at_server(Self::endpoint(&connection));
-        self.put_back(connection, Some(&failure), until);
+        self.put_back(connection, Some(&failure), cx);
         failure
     }
 }
 
+/// Implements the methods of [`Backend`] that take several requests, with the loops of the engine.
+macro_rules! use_engine {
+    () => {
+        fn change<T>(
+            &self,
+            call: &mut $crate::store::engine::Call<'_>,
+            change: impl FnMut(&mut $crate::model::Record, &dyn $crate::model::Clock) -> T,
+        ) -> Result<T, $crate::store::engine::Failure<Self>> {
+            $crate::store::engine::change(self, call, change)
+        }
+
+        fn read_records(
+            &self,
+            cx: $crate::store::Cx,
+            keys: &[$crate::model::Key],
+            is_whole: bool,
+        ) -> Result<Vec<$crate::store::Inspected>, $crate::store::engine::Failure<Self>> {
+            $crate::store::engine::read_records(self, cx, keys, is_whole)
+        }
+
+        fn delete_record(
+            &self,
+            cx: $crate::store::Cx,
+            key: &$crate::model::Key,
+            is_unused: &dyn Fn(&$crate::model::Record) -> bool,
+        ) -> Result<bool, $crate::store::engine::Failure<Self>> {
+            $crate::store::engine::delete_record(self, cx, key, is_unused)
+        }
+
+        fn await_change(
+            &self,
+            wait: &$crate::store::engine::Wait<'_>,
+        ) -> Result<(), $crate::store::engine::Failure<Self>> {
+            $crate::store::engine::wait(self, wait)
+        }
+
+        fn make_way_for_commands(&self, until: $crate::os::clock::BootInstant) {
+            $crate::store::engine::make_way(self, until);
+        }
+    };
+}
+pub(in crate::store) use use_engine;
+
 /// Returns the result of a read as that of its key, unless the server or the connection has failed.
-fn of_one_key<S: Remote>(read: Read<S>) -> Result<Read<S>, Failure<S>> {
+fn of_one_key<S: Backend>(read: Read<S>) -> Result<Read<S>, Failure<S>> {
     match read {
         Err(failure) if !matches!(failure, RequestError::Invalid(_)) => Err(failure),
         read => Ok(read),
     }
 }
 
-impl<S: Transactions + Waits + Overflow> Operations for S {
-    fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, Failure<S>> {
-        transact::change(self, call, change)
-    }
-
-    fn read_records(&self, keys: &[Key], is_whole: bool) -> Result<Vec<Inspected>, Failure<S>> {
-        let mut records = Vec::with_capacity(keys.len());
-        let until = self.until();
-        let reads: Result<Vec<_>, _> = self.with_connection(until, |connection| {
-            self.read_many(connection, keys, until)?.into_iter().map(of_one_key::<S>).collect()
-        });
-        for read in reads.map_err(RequestError::unchanged)? {
-            let mut read = read.map(|snapshot| snapshot?.into_record());
-            if let Ok(Some(record)) = &mut read
-                && record.has_overflow
-                && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
-            {
-                let now = self.client().clock.for_rules(self.now());
-                match self.with_connection(self.until(), |connection| self.add_overflow(connection, record, now)) {
-                    Ok(()) => {}
-                    Err(failure) if S::FAILS_OVER => return Err(failure.unchanged()),
-                    Err(failure) => read = Err(failure),
-                }
+/// See [`Backend::read_records`].
+pub(in crate::store) fn read_records<S: Overflow>(
+    server: &S,
+    cx: Cx,
+    keys: &[Key],
+    is_whole: bool,
+) -> Result<Vec<Inspected>, Failure<S>> {
+    let mut records = Vec::with_capacity(keys.len());
+    let reads: Result<Vec<_>, _> = server.with_connection(cx, |connection, until| {
+        server.read_many(cx, connection, keys, until)?.into_iter().map(of_one_key::<S>).collect()
+    });
+    for read in reads.map_err(RequestError::unchanged)? {
+        let mut read = read.map(|snapshot| snapshot?.into_record());
+        if let Ok(Some(record)) = &mut read
+            && record.has_overflow
+            && (is_whole || S::SHOWS_OVERFLOW_TO_WAITERS)
+        {
+            let now = server.client().clock.for_rules(server.now());
+            match server.with_connection(cx, |connection, _| server.add_overflow(connection, record, now, cx)) {
+                Ok(()) => {}
+                Err(failure) if S::FAILS_OVER => return Err(failure.unchanged()),
+                Err(failure) => read = Err(failure),
             }
-            records.push(read.map_err(|failure| self.error(failure)));
         }
-        Ok(records)
+        records.push(read.map_err(|failure| server.error(failure)));
     }
+    Ok(records)
+}
 
-    fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, Failure<S>> {
-        let until = self.until();
-        let read = |connection: &mut _| -> Read<S> { Ok(self.read(connection, key, until)?.filter(|it| it.is_stored)) };
-        self.with_connection(until, |connection| {
-            let Some(snapshot) = read(connection)? else { return Ok(true) };
-            let mut record = snapshot.current.clone().seen(&snapshot.now);
-            if record.has_overflow {
-                self.add_overflow(connection, &mut record, snapshot.now)?;
-            }
-            if !is_unused(&record) {
-                return Ok(false);
-            }
-            if self.remove(connection, &snapshot, until)? {
-                return Ok(true);
-            }
-            match read(connection)? {
-                Some(after) if after.current == snapshot.current => Err(RequestError::Invalid(format!(
-                    "it has not deleted '{key}', although that is unchanged; look for a policy or a trigger that forbids it"
-                ))),
-                // The server may have got the request twice, or from another client.
-                after => Ok(after.is_none()),
-            }
-        })
-    }
-
-    fn make_way(&self, until: BootInstant) {
-        headroom::begin(self, until);
-    }
-
-    fn wait(&self, wait: Wait<'_>) -> Result<(), Failure<S>> {
-        wait::wait(self, wait)
-    }
+/// See [`Backend::delete_record`].
+pub(in crate::store) fn delete_record<S: Overflow>(
+    server: &S,
+    cx: Cx,
+    key: &Key,
+    is_unused: &dyn Fn(&Record) -> bool,
+) -> Result<bool, Failure<S>> {
+    server.with_connection(cx, |connection, until| {
+        let read =
+            |connection: &mut _| -> Read<S> { Ok(server.read(connection, key, until)?.filter(|it| it.is_stored)) };
+        let Some(snapshot) = read(connection)? else { return Ok(true) };
+        let mut record = snapshot.current.clone().seen(&snapshot.now);
+        if record.has_overflow {
+            server.add_overflow(connection, &mut record, snapshot.now, cx)?;
+        }
+        if !is_unused(&record) {
+            return Ok(false);
+        }
+        if server.remove(connection, &snapshot, until)? {
+            return Ok(true);
+        }
+        match read(connection)? {
+            Some(after) if after.current == snapshot.current => Err(RequestError::Invalid(format!(
+                "it has not deleted '{key}', although that is unchanged; look for a policy or a trigger that forbids it"
+            ))),
+            // The server may have got the request twice, or from another client.
+            after => Ok(after.is_none()),
+        }
+    })
 }

@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
+use super::backend::{Backend, Failure};
 use super::backoff::{Backoff, Delay};
 use super::client::Written;
 use super::overflow::{self, Overflow, Refill};
 use super::plan::{Queueing, Write, plan};
-use super::remote::{Failure, Remote};
 use super::server::{Read, Server, Swapped};
 use super::snapshot::Snapshot;
 use super::{precedence, rationing};
 use crate::model::{Clock, Key, LevelId, LevelState, Record};
 use crate::os::clock::{self, BootInstant};
-use crate::os::{overtime, send_time, tasks};
-use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
+use crate::store::{Cx, lock};
 
 /// One change of a record, and what has happened to it so far.
 #[derive(Clone, Copy)]
@@ -23,6 +22,10 @@ pub(in crate::store) struct Call<'a> {
     /// The caller's level, if it has one. It gets no notification.
     pub(in crate::store) me: Option<LevelId>,
     pub(in crate::store) until: BootInstant,
+    /// The context of the caller, with that end.
+    pub(in crate::store) cx: Cx<'a>,
+    /// A time before which the server has not read its clock for the result; see [`Renewal`](crate::store::Renewal).
+    pub(super) counts_from: BootInstant,
     /// Whether the caller requests a new lease, and the server has not taken any change of its process yet.
     pub(in crate::store) is_newcomer: bool,
     /// Whether the caller replaces holders. It needs no room among the waiters.
@@ -36,8 +39,22 @@ pub(in crate::store) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    pub(super) const fn new(key: &'a Key, me: Option<LevelId>, until: BootInstant) -> Self {
-        Self { key, me, until, is_newcomer: false, replaces: false, notifies: true, lost_races: 0, backoffs: 0 }
+    /// Returns a change that begins now. It is made on behalf of the level `me`, if there is one.
+    pub(super) fn new(cx: Cx<'a>, key: &'a Key, me: Option<LevelId>) -> Self {
+        let (counts_from, until) = (BootInstant::now(), cx.end());
+        let own_level = me.map(|level| (key, level)).or(cx.own_level);
+        Self {
+            key,
+            me,
+            until,
+            cx: Cx { own_level, ..cx.with_end(until) },
+            counts_from,
+            is_newcomer: false,
+            replaces: false,
+            notifies: true,
+            lost_races: 0,
+            backoffs: 0,
+        }
     }
 }
 
@@ -76,9 +93,14 @@ pub(in crate::store) fn repeat<'a, T, R: ClassifyError>(
 }
 
 /// The result of [`Transactions::begin`].
-pub(in crate::store) enum Begun<S: Remote> {
+pub(in crate::store) enum Begun<S: Backend> {
     /// The record was read on this connection, which has locked its row if the server has row locks.
-    Read(S::Connection, Snapshot<S::Version>),
+    Read {
+        connection: S::Connection,
+        snapshot: Snapshot<S::Version>,
+        /// When the read was sent, if the server has read its clock only after that. A connection may have taken long.
+        sent: Option<BootInstant>,
+    },
     /// A newcomer has not got the row soon. It may join an overflow queue without it, if the record names one.
     Busy(Option<Snapshot<S::Version>>),
     /// The store is not set up and must not be created, so the key has no record.
@@ -86,7 +108,7 @@ pub(in crate::store) enum Begun<S: Remote> {
 }
 
 /// The result of [`Transactions::admit_waiter`].
-pub(in crate::store) enum Admission<S: Remote> {
+pub(in crate::store) enum Admission<S: Backend> {
     Granted,
     /// The caller may not wait, and leaves its connections to other clients.
     Refused(Failure<S>),
@@ -118,9 +140,9 @@ pub(in crate::store) trait Transactions: Server {
 
     /// Reads the record for a change. `busy` is how often this has returned [`Begun::Busy`] in this try.
     fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, Failure<Self>> {
-        let read = |connection: &mut _| self.read_to_change(connection, call);
-        let (connection, snapshot) = self.take_connection(Self::WRITER, call.until, read)?;
-        Ok(snapshot.map_or(Begun::NoStore, |snapshot| Begun::Read(connection, snapshot)))
+        let read = |connection: &mut _, _| self.read_to_change(connection, call);
+        let (connection, snapshot) = self.take_connection(Self::WRITER, call.cx, read)?;
+        Ok(snapshot.map_or(Begun::NoStore, |snapshot| Begun::Read { connection, snapshot, sent: None }))
     }
 
     /// Checks whether the server has enough connections left for another waiter.
@@ -148,7 +170,7 @@ pub(in crate::store) trait Transactions: Server {
 
     /// Ends the use of a connection on which a write has failed. The write may yet take effect.
     fn abandon(&self, connection: Self::Connection, write: Write<'_, Self::Version>, failure: &Failure<Self>) {
-        self.put_back(connection, Some(failure), write.call.until);
+        self.put_back(connection, Some(failure), write.call.cx);
     }
 
     /// Returns the pause before the next try after a failed one, or the error for the caller. `change` is the caller's change.
@@ -177,19 +199,20 @@ pub(in crate::store) trait Transactions: Server {
 }
 
 /// Applies `change` to the record of a key, and writes the result.
-pub(super) fn change<S: Transactions + Overflow, T>(
+pub(in crate::store) fn change<S: Transactions + Overflow, T>(
     server: &S,
-    mut call: Call<'_>,
+    call: &mut Call<'_>,
     mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
 ) -> Result<T, Failure<S>> {
     let mut has_created = false;
-    let result = repeat(&mut call, |call| {
+    let result = repeat(call, |call| {
         let started = BootInstant::now();
         let failure = match try_once(server, call, &mut change) {
             Err(failure) => failure,
             result => return result,
         };
-        if failure.is_timeout() {
+        // After an abandoned try, another one has found a connection that works.
+        if failure.is_timeout() && !call.cx.is_abandoned() {
             server.client().idle.distrust();
         }
         if failure.is_throttling() {
@@ -216,29 +239,36 @@ pub(super) fn change<S: Transactions + Overflow, T>(
         has_created = true;
         Ok(Transacted::Failed(Delay::NONE))
     })?;
-    server.finish(&call);
+    server.finish(call);
     Ok(result)
 }
 
 /// Returns the result of a change in a store that does not exist.
-fn without_store<T>(server: &impl Remote, call: &Call<'_>, change: &mut impl FnMut(&mut Record, &dyn Clock) -> T) -> T {
+fn without_store<T>(
+    server: &impl Backend,
+    call: &Call<'_>,
+    change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
+) -> T {
     change(&mut Record::new(call.key.clone()), &server.now())
 }
 
 /// Tries a change once.
 fn try_once<S: Transactions + Overflow, T>(
     server: &S,
-    call: &Call<'_>,
+    call: &mut Call<'_>,
     change: &mut impl FnMut(&mut Record, &dyn Clock) -> T,
 ) -> Result<Transacted<T>, Failure<S>> {
     if let Some(transacted) = release_unread(server, call, change)? {
         return Ok(transacted);
     }
-    let (started, until) = (BootInstant::now(), call.until);
+    let (started, cx, until) = (BootInstant::now(), call.cx, call.until);
     let mut busy = 0;
     let (mut connection, snapshot) = loop {
         match server.begin(call, busy).map_err(RequestError::unchanged)? {
-            Begun::Read(connection, snapshot) => break (connection, snapshot),
+            Begun::Read { connection, snapshot, sent } => {
+                call.counts_from = sent.unwrap_or(call.counts_from);
+                break (connection, snapshot);
+            }
             Begun::NoStore => return Ok(Transacted::Done(without_store(server, call, change))),
             Begun::Busy(snapshot) => {
                 let joined = snapshot.map(|snapshot| join_without_lock(server, call, &snapshot, change)).transpose()?;
@@ -251,9 +281,9 @@ fn try_once<S: Transactions + Overflow, T>(
     };
     let refill = match server.refill(&mut connection, call, &snapshot) {
         Ok(refill) => refill,
-        Err(failure) if S::HAS_ROW_LOCKS => return Err(server.give_up(connection, failure, until).unchanged()),
+        Err(failure) if S::HAS_ROW_LOCKS => return Err(server.give_up(connection, failure, cx).unchanged()),
         // Without a transaction, an earlier try may have stored the caller's entry.
-        Err(failure) => return Err(server.give_up(connection, failure, until)),
+        Err(failure) => return Err(server.give_up(connection, failure, cx)),
     };
     let (mut write, result) = plan(call, &snapshot, refill, queueing(server, call), change);
     write.confirms =
@@ -262,7 +292,7 @@ fn try_once<S: Transactions + Overflow, T>(
         match server.admit_waiter(&mut connection, until) {
             Ok(Admission::Granted) => {}
             Ok(Admission::Refused(failure)) => {
-                let failure = server.give_up(connection, failure, until).unchanged();
+                let failure = server.give_up(connection, failure, cx).unchanged();
                 server.client().make_room();
                 return Err(failure);
             }
@@ -270,20 +300,23 @@ fn try_once<S: Transactions + Overflow, T>(
                 server.client().idle.clear();
                 return Ok(Transacted::Failed(Delay::NONE));
             }
-            Err(failure) => return Err(server.give_up(connection, failure, until).unchanged()),
+            Err(failure) => return Err(server.give_up(connection, failure, cx).unchanged()),
         }
     }
     if let Err(failure) = overflow::drop_removed(server, &mut connection, &mut write) {
-        return Err(server.give_up(connection, failure, until).unchanged());
+        return Err(server.give_up(connection, failure, cx).unchanged());
     }
     if let Err(failure) = server.prepare_entry(&mut connection, &mut write) {
-        return Err(server.give_up(connection, failure, until));
+        return Err(server.give_up(connection, failure, cx));
     }
     let client = server.client();
     let pause = client.rationing.pause_in_place_of(&write, started);
-    if write.is_empty() || pause.is_some() || S::READ_PROVES_WRITE && is_renewed_already(&write) {
+    let needs_write = !write.is_empty() && pause.is_none();
+    let earlier_try = if needs_write && S::READ_PROVES_WRITE { earlier_renewal(&write) } else { None };
+    if !needs_write || earlier_try.is_some() {
         // Nothing is written, so the result does not depend on the rollback.
-        server.put_back(connection, None, until);
+        server.put_back(connection, None, cx);
+        call.counts_from = earlier_try.unwrap_or(call.counts_from);
         if let Some(pause) = pause {
             clock::sleep(pause.min(until.left()));
         }
@@ -296,11 +329,12 @@ fn try_once<S: Transactions + Overflow, T>(
     store(server, connection, write, S::commit, started, result)
 }
 
-/// Returns whether the record shows the write of another try of the same renewal, whose answer is slow or lost.
+/// Returns the time from which the lease counts, if the record shows the write of another try of the same renewal.
 ///
-/// A second write could take effect after that answer, and defeat the next renewal.
-fn is_renewed_already<V>(write: &Write<'_, V>) -> bool {
-    write.call.me.and_then(|me| write.before.current.end_of(me)).is_some_and(|end| send_time::adopt(end.micros()))
+/// The answer to that try is slow or lost. A second write could take effect after that answer, and defeat the next renewal.
+fn earlier_renewal<V>(write: &Write<'_, V>) -> Option<BootInstant> {
+    let end = write.before.current.end_of(write.call.me?)?;
+    write.call.cx.hedges?.renewal_with(end)
 }
 
 fn queueing<S: Overflow>(server: &S, call: &Call<'_>) -> Queueing {
@@ -327,8 +361,8 @@ fn store<S: Transactions, T>(
 ) -> Result<Transacted<T>, Failure<S>> {
     let (client, call) = (server.client(), write.call);
     // Another try of the same request was faster. This write could only defeat the next request.
-    if tasks::is_abandoned() {
-        server.put_back(connection, None, call.until);
+    if call.cx.is_abandoned() {
+        server.put_back(connection, None, call.cx);
         return Err(RequestError::Contended.unchanged());
     }
     if write.overflow.own.is_some() {
@@ -337,11 +371,11 @@ fn store<S: Transactions, T>(
     }
     // Only a database shows a write before its replicas have it. Another try may read it while this one waits.
     let was_confirmed = S::HAS_ROW_LOCKS && lock(&client.unconfirmed).insert(call.key.clone());
-    let until = if S::HAS_ROW_LOCKS { call.until } else { overtime::extend(call.until) };
-    let call = &Call { until, ..*call };
+    let until = if S::HAS_ROW_LOCKS { call.until } else { call.cx.extend(call.until) };
+    let call = &Call { until, cx: call.cx.with_end(until), ..*call };
     let mut write = Write { call, ..write };
-    if let Some(end) = write.new_end() {
-        send_time::note_write(end.micros());
+    if let Some((hedges, end)) = call.cx.hedges.zip(write.new_end()) {
+        hedges.note_renewal(end, call.counts_from);
     }
     let began = BootInstant::now();
     let swapped = send(server, &mut connection, &mut write);
@@ -359,7 +393,7 @@ fn store<S: Transactions, T>(
             return Err(failure);
         }
     };
-    server.put_back(connection, None, call.until);
+    server.put_back(connection, None, call.cx);
     if was_confirmed || matches!(swapped, Swapped::Written(_)) {
         lock(&client.unconfirmed).remove(call.key);
     }

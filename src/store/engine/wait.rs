@@ -5,18 +5,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::backend::Failure;
 use super::headroom::{self, Headroom};
 use super::overflow::{self, Overflow};
 use super::precedence::PATIENCE;
-use super::remote::Failure;
 use super::server::{Read, Server};
 use super::snapshot::Snapshot;
 use super::transact::Transactions;
 use super::wait_plan::{WaitPlan, plan};
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::{self, BootInstant};
-use crate::store::WaitFor;
 use crate::store::net::error::RequestError;
+use crate::store::{Cx, WaitFor};
 
 /// How often a client reads the record if nothing notifies it. An offered key passes to the next waiter after a second.
 pub(in crate::store) const POLL: Duration = Duration::from_millis(600);
@@ -253,11 +253,13 @@ impl<S: Waits + Transactions> Sleeper for OnConnection<'_, S> {
 }
 
 /// Waits on a connection of its own until the caller has to act, or until its time is over.
-pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wait<'_>) -> Result<(), Failure<S>> {
+pub(in crate::store) fn wait<S: Waits + Transactions + Overflow>(
+    server: &S,
+    wait: &Wait<'_>,
+) -> Result<(), Failure<S>> {
     let (client, is_holder) = (server.client(), wait.is_of_holder());
-    if is_holder {
-        wait.limit = wait.limit.min(S::HOLDER_LIMIT);
-    }
+    let limit = if is_holder { wait.limit.min(S::HOLDER_LIMIT) } else { wait.limit };
+    let wait = &Wait { limit, ..*wait };
     if is_holder && let Some(until) = wait.until {
         if headroom::skips_watch(server, until)? {
             clock::sleep(until.left().min(headroom::MAX_ABSENCE));
@@ -273,7 +275,7 @@ pub(super) fn wait<S: Waits + Transactions + Overflow>(server: &S, mut wait: Wai
         }
     }
     client.watchers.add(isize::from(is_holder));
-    let result = connect_and_wait(server, &wait);
+    let result = connect_and_wait(server, wait);
     client.watchers.add(-isize::from(is_holder));
     result
 }
@@ -290,11 +292,11 @@ fn connect_and_wait<S: Waits + Transactions + Overflow>(server: &S, wait: &Wait<
     };
     if S::RECONNECTS {
         let work = |connection| wait_on(server, subscribe(connection, wait.deadline())?, wait);
-        return idle.with(channel.as_deref(), reserve, || server.connect(wait.deadline()), work);
+        return idle.with(channel.as_deref(), reserve, || server.connect(Cx::until(wait.deadline())), work);
     }
     let until = wait.deadline();
     let work = |connection| subscribe(connection, until);
-    wait_on(server, idle.with(channel.as_deref(), reserve, || server.connect(until), work)?, wait)
+    wait_on(server, idle.with(channel.as_deref(), reserve, || server.connect(Cx::until(until)), work)?, wait)
 }
 
 /// Returns whether the wait is that of a holder whose store was closed. Other waits belong to a later use of the store.
@@ -316,9 +318,9 @@ fn wait_on<S: Waits + Transactions + Overflow>(
     match waited {
         _ if is_cancelled(server, wait) => Err(RequestError::Invalid("the store was closed".into())),
         Ok(()) => {
-            server.put_back(connection, None, wait.deadline());
+            server.put_back(connection, None, Cx::until(wait.deadline()));
             Ok(())
         }
-        Err(failure) => Err(server.give_up(connection, failure, wait.deadline())),
+        Err(failure) => Err(server.give_up(connection, failure, Cx::until(wait.deadline()))),
     }
 }

@@ -12,7 +12,7 @@ use super::wire::connection::Connection;
 use crate::codes::FindingId;
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 
 /// The oldest version that dlock supports, and the newest one that it was tested with.
 const VERSIONS: ((u32, u32), (u32, u32)) = ((3, 4), (3, 5));
@@ -67,7 +67,7 @@ const CHECKS: [Check; 11] = [
 
 impl EtcdBackend {
     pub(super) fn examine_cluster(&self) -> Result<Diagnosis, RequestError> {
-        let facts = self.run(|connection, until| self.collect_facts(connection, until))?;
+        let facts = self.run(self.context(), |connection, until| self.collect_facts(connection, until))?;
         let mut diagnosis = Diagnosis::default();
         if !self.knows_time() {
             diagnosis.know(
@@ -120,7 +120,7 @@ impl EtcdBackend {
                     facts.versions.extend(status.version);
                     facts.clusters.insert(cluster.cluster_id);
                 }
-                Err(failure) => facts.failures.push(self.error(failure.at_server(host)).words),
+                Err(failure) => facts.failures.push(self.error(failure.at_server(host)).message),
             }
         }
         Ok(facts)

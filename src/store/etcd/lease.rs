@@ -19,7 +19,7 @@ use super::{EtcdBackend, lock};
 use crate::codes::log_info;
 use crate::model::{LevelId, LevelState, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 
 /// The shortest lease that etcd grants.
 pub(super) const MIN_TTL: Duration = Duration::from_secs(2);

@@ -39,14 +39,15 @@ use self::snapshot::{CachedSnapshot, LivenessCache, Snapshot};
 use self::wire::api;
 use self::wire::auth::Login;
 use self::wire::connection::{Connection, Protocol};
-use super::engine::{Call, Client, Operations, Remote, Wait};
+use super::engine::{Backend, Call, Client, Wait};
 use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
-use super::{Inspected, Observer, Page, Reach, StoreError, StoreUrl, lock};
+use super::{Inspected, Observer, Page, Scope, StoreError, StoreUrl, lock};
 use crate::codes::log_warn_if_new;
 use crate::model::{Clock, Key, LevelId, Record, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
 
 /// How many names one request lists. The server counts all later names for each request, so small pages cost it much.
@@ -90,7 +91,7 @@ impl EtcdBackend {
     #[must_use]
     pub fn new(address: &EtcdAddress, timeout: Duration) -> Self {
         Self {
-            client: Client::new(address.identity(), address.to_string(), false, timeout),
+            client: Client::new(address.identity(), address.to_string(), false, timeout).with_least_ttl(lease::MIN_TTL),
             credentials: CurrentCredentials::new(Login::new(address)),
             address: address.clone(),
             backoffs: AtomicU32::new(0),
@@ -216,7 +217,7 @@ impl EtcdBackend {
             0 => RequestError::Timeout,
             1 => failed.swap_remove(0),
             _ => RequestError::Server(ServerError::AllFailed(
-                failed.into_iter().map(|failure| self.error(failure).words).collect(),
+                failed.into_iter().map(|failure| self.error(failure).message).collect(),
             )),
         }
     }
@@ -234,10 +235,11 @@ impl EtcdBackend {
     /// Runs `work` like [`Self::with_connection`], and keeps the connection for the next operation.
     fn run<T>(
         &self,
+        cx: Cx,
         work: impl FnMut(&mut Connection, BootInstant) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
-        let (connection, done) = self.with_connection(self.until(), work)?;
-        self.client.idle.keep(connection);
+        let (connection, done) = self.with_connection(cx.end(), work)?;
+        self.client.keep(cx, connection);
         Ok(done)
     }
 
@@ -255,12 +257,10 @@ impl EtcdBackend {
     }
 }
 
-impl Remote for EtcdBackend {
+impl Backend for EtcdBackend {
     type Reported = ServerError;
     type Connection = Connection;
     type Version = ();
-
-    const LEAST_TTL: Duration = lease::MIN_TTL;
 
     const READ_BATCH: usize = 200;
 
@@ -285,16 +285,16 @@ impl Remote for EtcdBackend {
         true
     }
 
-    /// Lists the keys that have a record, or for [`Reach::Live`] those that have liveness keys.
-    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+    /// Lists the keys that have a record, or for [`Scope::Live`] those that have liveness keys.
+    fn list_page(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, RequestError> {
         let all = self.address.keys_prefix();
         let request = api::names_in(from.unwrap_or(&all), &range_end(&all), PAGE_SIZE);
-        let names = self.run(|connection, until| connection.request(&request, until))?;
+        let names = self.run(cx, |connection, until| connection.request(&request, until))?;
         let next = names.kvs.last().filter(|_| names.more).map(|last| format!("{}\0", last.key()));
-        let mut page = Page { reach: reach.scope().into(), ..Page::new(Vec::new(), next) };
+        let mut page = Page { scope: scope.without_jobs(), ..Page::new(Vec::new(), next) };
         for kv in &names.kvs {
             match self.address.parse_name(&kv.key()) {
-                Some((key, is_record)) if is_record == (page.reach == Reach::All) => page.keys.push(key),
+                Some((key, is_record)) if is_record == (page.scope == Scope::All) => page.keys.push(key),
                 Some((_, is_record)) => page.skipped += usize::from(is_record),
                 None => log_warn_if_new!(ForeignEntry, "'{}' does not name a dlock key; dlock ignores it", kv.key()),
             }
@@ -302,11 +302,11 @@ impl Remote for EtcdBackend {
         Ok(page)
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        self.run(|connection, until| self.time(connection, until))
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        self.run(cx, |connection, until| self.time(connection, until))
     }
 
-    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_cluster()
     }
 
@@ -322,27 +322,29 @@ impl Remote for EtcdBackend {
         Some(doctor::script(&self.address))
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::EtcdObserver::new(self, key)?))
     }
-}
 
-impl Operations for EtcdBackend {
-    fn change<T>(&self, call: Call<'_>, change: impl FnMut(&mut Record, &dyn Clock) -> T) -> Result<T, RequestError> {
-        self.change_record(call, change)
+    fn change<T>(
+        &self,
+        call: &mut Call<'_>,
+        change: impl FnMut(&mut Record, &dyn Clock) -> T,
+    ) -> Result<T, RequestError> {
+        self.change_record(*call, change)
             .inspect_err(|failure| failure.server().into_iter().for_each(|server| self.avoid(server, failure)))
     }
 
-    fn read_records(&self, keys: &[Key], _: bool) -> Result<Vec<Inspected>, RequestError> {
-        let snapshots = self.run(|connection, until| self.read_whole(connection, keys, until))?;
+    fn read_records(&self, cx: Cx, keys: &[Key], _: bool) -> Result<Vec<Inspected>, RequestError> {
+        let snapshots = self.run(cx, |connection, until| self.read_whole(connection, keys, until))?;
         let into_record = |snapshot: Result<Snapshot, RequestError>| {
             snapshot.map(Snapshot::into_record).map_err(|failure| self.error(failure))
         };
         Ok(snapshots.into_iter().map(into_record).collect())
     }
 
-    fn delete_record(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, RequestError> {
-        self.run(|connection, until| {
+    fn delete_record(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, RequestError> {
+        self.run(cx, |connection, until| {
             let snapshot = self.read_whole(connection, std::slice::from_ref(key), until)?.pop();
             let snapshot = snapshot.ok_or(RequestError::Protocol)??;
             let is_unchanged = api::revision_is(&self.address.record_name(key), snapshot.written);
@@ -358,8 +360,8 @@ impl Operations for EtcdBackend {
         })
     }
 
-    fn wait(&self, wait: Wait<'_>) -> Result<(), RequestError> {
-        self.await_event(&wait)
+    fn await_change(&self, wait: &Wait<'_>) -> Result<(), RequestError> {
+        self.await_event(wait)
     }
 }
 

@@ -10,7 +10,7 @@ use super::wire::connection::Connection;
 use crate::codes::log_info;
 use crate::model::{Key, LevelId, LevelState, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 use crate::store::engine::notify::{self, ACT};
 
 /// An operation that notifies another level of a change, or deletes a liveness key that is no longer needed.

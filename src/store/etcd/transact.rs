@@ -18,7 +18,7 @@ use super::{events, offer, overflow};
 use crate::codes::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Backoff, Call, Delay, Remote as _, Transacted, precedence, repeat};
+use crate::store::engine::{Backend as _, Backoff, Call, Delay, Transacted, precedence, repeat};
 
 /// The number of operations in a transaction. etcd's own limit is 128.
 const MAX_OPERATIONS: usize = 100;
@@ -100,7 +100,7 @@ impl EtcdBackend {
         self.backoffs.store(if result.is_ok() { 0 } else { call.backoffs }, Ordering::Relaxed);
         let result = result.map_err(|failure| failure.at_server(&swaps.connection.server))?;
         if swaps.is_usable {
-            self.client.idle.keep(swaps.connection);
+            self.client.keep(call.cx, swaps.connection);
         }
         Ok(result)
     }

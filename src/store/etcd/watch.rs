@@ -11,7 +11,7 @@ use super::wire::api::{self, Request};
 use super::wire::connection::{Connection, WatchConnection};
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How long a member may send nothing before it is asked whether it is alive.

@@ -14,7 +14,7 @@ use super::snapshot::Extent;
 use super::{FileBackend, lock, micros, wall_clock};
 use crate::model::{Key, Record, matches};
 use crate::os::clock::BootInstant;
-use crate::store::{RecordBackend as _, StoreError};
+use crate::store::StoreError;
 
 /// How long the file of a free key without a schedule is kept. A job that runs once a year keeps its history.
 const KEPT: Duration = Duration::from_hours(400 * 24);
@@ -82,7 +82,8 @@ impl FileBackend {
         let age = || file.metadata()?.modified().map(|time| time.elapsed().unwrap_or_default());
         let is_small = file.metadata().map_err(error)?.len() <= format::SLOT_SIZE;
         // A pause changes the file, but is no use of the key.
-        let is_unused = || self.read(key).is_ok_and(|it| it.is_some_and(|it| !it.fence.is_none() && is_old(&it, kept)));
+        let is_unused =
+            || self.read_record(key).is_ok_and(|it| it.is_some_and(|it| !it.fence.is_none() && is_old(&it, kept)));
         let unchanged_for = age().map_err(error)?;
         if unchanged_for < recent || is_small && unchanged_for < kept && !is_unused() {
             return Ok(());
@@ -137,7 +138,7 @@ impl FileBackend {
 
     /// Returns whether a pause includes the name of a key. If the key was taken out of it, only its record says so.
     fn is_in_a_pause(&self, key: &Key) -> Result<bool, StoreError> {
-        let list = self.read(&Key::pauses())?;
+        let list = self.read_record(&Key::pauses())?;
         let mut patterns = list.iter().flat_map(|list| &list.holders).filter_map(|holder| holder.pause.as_deref());
         Ok(patterns.any(|pattern| matches(pattern, key)))
     }
@@ -157,14 +158,13 @@ mod tests {
 
     use super::{FileBackend, Key, lock};
     use crate::model::Fence;
-    use crate::store::RecordBackend as _;
 
     #[test]
     fn a_copy_of_the_descriptor_does_not_keep_the_mutex() {
         let dir = tempfile::tempdir().expect("a directory");
         let backend = FileBackend::open(&dir.path().join("locks"), true).expect("it is ours");
         let key = Key::parse("k").expect("a key");
-        backend.transact(&key, None, None, |record, _| record.fence = Fence(1)).expect("it is written");
+        backend.transact(&key, None, |record, _| record.fence = Fence(1)).expect("it is written");
         let open = || backend.directory.open_file(&key, false).expect("it opens").expect("it exists");
         let (file, other) = (open(), open());
         let _copy_in_a_fork = file.try_clone().expect("a descriptor");

@@ -120,7 +120,7 @@ mod tests {
     use super::{FileBackend, lock};
     use crate::model::{AcquireRequest, Key, LevelId, WaitMode};
     use crate::store::file::snapshot::tests::ask;
-    use crate::store::{RecordBackend as _, WaitFor};
+    use crate::store::{Connections as _, Store as _, WaitFor};
 
     const FIRST: LevelId = LevelId::new([1; 16]);
     const SECOND: LevelId = LevelId::new([2; 16]);
@@ -133,7 +133,7 @@ mod tests {
     fn acquire(folder: &Path, level: LevelId) -> FileBackend {
         let backend = FileBackend::open(folder, true).expect("it is ours");
         let request = AcquireRequest { wait_mode: WaitMode::Attended, ..ask(level, None) };
-        backend.transact(&key(), Some(level), None, |record, clock| record.acquire(clock, &request)).expect("it works");
+        backend.transact(&key(), Some(level), |record, clock| record.acquire(clock, &request)).expect("it works");
         backend
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let holder = acquire(folder.path(), FIRST);
         let guardian = File::from(holder.sign_of_life(FIRST).expect("it works").expect("the level has a lock"));
         // A description can lock a byte again that it has locked.
-        let shares = holder.transact(&key(), Some(FIRST), None, |_, _| lock::try_lock(&guardian, &lock::MUTEX));
+        let shares = holder.transact(&key(), Some(FIRST), |_, _| lock::try_lock(&guardian, &lock::MUTEX));
         assert!(!shares.expect("it works").expect("it works"));
     }
 
@@ -153,10 +153,10 @@ mod tests {
         let [holder, waiter] = [FIRST, SECOND].map(|level| acquire(folder.path(), level));
         let _guardian = holder.sign_of_life(FIRST).expect("it works");
         // This leaves a thread that waits for the holder.
-        waiter.await_change(&key(), &WaitFor::Turn(SECOND), Some(Duration::from_millis(50))).expect("it works");
+        waiter.wait(&key(), &WaitFor::Turn(SECOND), Some(Duration::from_millis(50))).expect("it works");
         drop((holder, waiter));
         let observer = FileBackend::open(folder.path(), false).expect("it is ours");
-        let record = observer.read(&key()).expect("it works").expect("the key has a record");
+        let record = observer.read_record(&key()).expect("it works").expect("the key has a record");
         assert_eq!((record.holders.len(), record.queue.len()), (1, 0));
     }
 }

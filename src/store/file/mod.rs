@@ -39,12 +39,14 @@ use self::snapshot::{Extent, MAX_READS, Snapshot};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
 use super::{
-    Capabilities, ErrorKind, Observer, Reach, RecordBackend, Scope, StoreError, WaitFor, examination,
-    lock as lock_mutex,
+    Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal, Scope,
+    SetupOutcome, Store, StoreError, StoreInfo, WaitFor, lock as lock_mutex,
 };
-use crate::codes::log_warn_if_new;
-use crate::model::{Clock, Event, EventLog, Holder, Key, LevelId, Record, Timestamp};
-use crate::os::clock::BootInstant;
+use crate::model::{
+    AcquireRequest, Clock, CommandExit, Decision, Event, EventLog, Fence, FenceCheck, Holder, Key, LevelId, Record,
+    Released, Timestamp, WaitMode,
+};
+use crate::os::clock::{self, BootInstant};
 use crate::store::diagnosis::Diagnosis;
 use crate::store::directory::io_error;
 
@@ -56,7 +58,7 @@ const MUTEX_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct FileBackend {
     directory: Directory,
-    identity: String,
+    info: StoreInfo,
     liveness_locks: Mutex<HashMap<LevelId, LivenessLock>>,
     waiters: Mutex<HashMap<Key, Arc<FileWaiter>>>,
     /// The events of the last change. A release usually finds those that its grant has written.
@@ -97,10 +99,11 @@ impl FileBackend {
         let canonical = directory.path().canonicalize();
         let path = canonical.as_deref().unwrap_or(directory.path());
         let identity = format!("{}:{}", directory.kind.scheme(), path.display());
+        let capabilities = Capabilities { needs_heartbeat: false, ..Capabilities::OF_SERVER };
         Self {
+            info: StoreInfo { identity, name: directory.path().display().to_string(), capabilities },
             may_clean_up: Self::is_first_today(&directory).into(),
             directory,
-            identity,
             liveness_locks: Mutex::default(),
             waiters: Mutex::default(),
             written_events: Mutex::default(),
@@ -169,26 +172,17 @@ impl FileBackend {
         }
         Ok(())
     }
-}
 
-impl RecordBackend for FileBackend {
-    fn identity(&self) -> &str {
-        &self.identity
+    /// Checks whether a command with this fence may use the resource `key`, which `level` holds; see [`Record::pass`].
+    pub fn pass(&self, key: &Key, level: LevelId, fence: Fence) -> Result<FenceCheck, StoreError> {
+        self.transact(key, Some(level), |record, _| record.pass(level, fence))
     }
 
-    fn describe(&self) -> String {
-        self.directory.path().display().to_string()
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: false, least_ttl: Duration::ZERO }
-    }
-
+    /// Changes the record of a key atomically, on behalf of the level `me`. `change` may run several times.
     fn transact<T>(
         &self,
         key: &Key,
         me: Option<LevelId>,
-        _: Option<Duration>,
         mut change: impl FnMut(&mut Record, &dyn Clock) -> T,
     ) -> Result<T, StoreError> {
         let locked = if let Some(locked) = self.lock_file(key, me, false)? {
@@ -249,15 +243,7 @@ impl RecordBackend for FileBackend {
         Ok(answer)
     }
 
-    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
-        Ok(Duration::ZERO)
-    }
-
-    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
-        self.delete_file(key, is_unused)
-    }
-
-    fn read(&self, key: &Key) -> Result<Option<Record>, StoreError> {
+    fn read_record(&self, key: &Key) -> Inspected {
         // The file need not be writable to inspect a key.
         let Some(file) = self.directory.open_by_name(&self.directory.file_name(key))? else { return Ok(None) };
         let mut snapshot = self.read_snapshot(key, &file, None)?;
@@ -274,25 +260,68 @@ impl RecordBackend for FileBackend {
         Ok(Some(snapshot.as_read()))
     }
 
-    fn keys(&self, _: Scope) -> Result<Vec<Key>, StoreError> {
-        let super::Page { mut keys, records, unnamed, .. } = list::all(&self.directory)?;
-        let errors = records.into_iter().filter_map(|(_, record)| record.err());
-        for error in errors.chain(unnamed.into_iter().map(|(_, error)| error)) {
-            log_warn_if_new!(UnreadableRecord, "{error}");
-        }
-        keys.sort();
-        Ok(keys)
+    /// Reads the records one after the other. An invalid record does not hide the others.
+    fn read_each(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        let read = |key| match self.read_record(key) {
+            Err(error) if !matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error),
+            inspected => Ok(inspected),
+        };
+        keys.iter().map(read).collect()
+    }
+}
+
+impl Store for FileBackend {
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn list_page(&self, _: Reach, _: Option<&str>) -> Result<super::Page, StoreError> {
+    fn acquire(&self, _: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        // The kernel notices when a process dies, so neither a place in the queue nor the lease of a `dlock run` expires.
+        let mut attended = request.clone();
+        attended.ttl = request.ttl.filter(|_| !request.attended);
+        if request.wait_mode != WaitMode::None {
+            attended.wait_mode = WaitMode::Attended;
+        }
+        self.transact(key, Some(request.level), |record, clock| {
+            let result = record.acquire(clock, &attended);
+            record.explain(request, result)
+        })
+    }
+
+    fn renew(&self, _: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        let counts_from = BootInstant::now();
+        let result = self.transact(key, Some(level), |record, clock| record.renew(clock, level, ttl))?;
+        Ok(Renewal { result, counts_from })
+    }
+
+    fn release(&self, _: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        // The command has ended, and its sign of life is closed.
+        if let Some(liveness_lock) = lock_mutex(&self.liveness_locks).get_mut(&level) {
+            liveness_lock.is_guarded = false;
+        }
+        self.transact(key, Some(level), |record, clock| record.release(clock, level, exit.cloned()))
+    }
+
+    fn edit(&self, _: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        self.transact(key, edit.level(), edit.change())
+    }
+
+    fn read(&self, _: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        match query {
+            Query::Records(keys) => self.read_each(keys),
+            Query::Record(key) | Query::Head(key) | Query::Copies { key, .. } => Ok(vec![Ok(self.read_record(key)?)]),
+        }
+    }
+
+    fn list(&self, _: Cx, _: Scope, _: Option<&str>) -> Result<Page, StoreError> {
         list::all(&self.directory)
     }
 
-    fn refusal_interval(&self) -> Duration {
-        Duration::ZERO
+    fn delete_if(&self, _: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.delete_file(key, is_unused)
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
+    fn clock(&self, _: Cx) -> Result<Timestamp, StoreError> {
         // An access to the file system is what takes time in this store.
         let metadata = std::fs::metadata(self.directory.path());
         if let Err(error) = metadata
@@ -303,21 +332,13 @@ impl RecordBackend for FileBackend {
         Ok(self.now())
     }
 
-    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
-        self.run_doctor(silence).map(examination::Diagnosis::of)
-    }
-
-    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, StoreError> {
-        doctor::examine(&self.directory)
-    }
-
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
         let directory = Directory::open(self.directory.path(), false, self.directory.kind)?;
         let observer = DirectoryObserver::new(directory, key.cloned());
         Ok(Box::new(observer.map_err(|error| io_error("watch", self.directory.path(), &error))?))
     }
 
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
         let deadline = timeout.map(|timeout| BootInstant::now().after(timeout));
         loop {
             let Some(waiter) = self.waiter(key, watch)? else { return Ok(()) };
@@ -343,6 +364,34 @@ impl RecordBackend for FileBackend {
         }
     }
 
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+
+    fn connections(&self) -> &dyn Connections {
+        self
+    }
+}
+
+impl Admin for FileBackend {
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, StoreError> {
+        doctor::examine(&self.directory)
+    }
+
+    fn set_up(&self, _: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
+        self.clock(Cx::default()).map(|_| SetupOutcome::NotNeeded)
+    }
+
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
+        Ok(Duration::ZERO)
+    }
+}
+
+impl Connections for FileBackend {
+    fn now(&self) -> Timestamp {
+        Timestamp::default().after(clock::wall_clock())
+    }
+
     fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
         let mut liveness_locks = lock_mutex(&self.liveness_locks);
         let Some(liveness_lock) = liveness_locks.get_mut(&level) else { return Ok(None) };
@@ -350,12 +399,6 @@ impl RecordBackend for FileBackend {
         liveness_lock.is_guarded = true;
         let file = liveness_lock.opened.file.try_clone();
         Ok(Some(file.map_err(|error| io_error("keep a file open in", self.directory.path(), &error))?.into()))
-    }
-
-    fn prepare_release(&self, level: LevelId) {
-        if let Some(liveness_lock) = lock_mutex(&self.liveness_locks).get_mut(&level) {
-            liveness_lock.is_guarded = false;
-        }
     }
 }
 

@@ -305,8 +305,8 @@ pub(super) mod tests {
 
     use super::{FileBackend, micros, wall_clock};
     use crate::model::{AcquireRequest, EventKind, Key, LeaseId, Mode, OwnerInfo, Timestamp, WaitMode};
+    use crate::store::StoreError;
     use crate::store::file::format::{self, Content, Page};
-    use crate::store::{RecordBackend, StoreError};
 
     /// Returns an exclusive request that does not wait.
     pub(in crate::store::file) fn ask(lease: LeaseId, ttl: Option<Duration>) -> AcquireRequest {
@@ -335,7 +335,7 @@ pub(super) mod tests {
         thread::scope(|scope| {
             let reader = scope.spawn(|| {
                 while !done.load(Ordering::Relaxed) {
-                    let Some(record) = backend.read(&key).expect("it is ours") else { continue };
+                    let Some(record) = backend.read_record(&key).expect("it is ours") else { continue };
                     let expired = record.events.iter().find(|event| event.kind == EventKind::Expired);
                     assert_eq!(expired, None, "after {reads:?} reads");
                     reads.fetch_add(1, Ordering::Relaxed);
@@ -345,8 +345,8 @@ pub(super) mod tests {
             let needs_more = || reads.load(Ordering::Relaxed) <= 100 && !reader.is_finished();
             for number in (0..u32::MAX).take_while(|number| *number < 1_000 || needs_more()) {
                 let lease = LeaseId::new(u128::from(number).to_be_bytes());
-                backend.transact(&key, Some(lease), None, |record, clock| record.acquire(clock, &ask(lease, None)))?;
-                backend.transact(&key, Some(lease), None, |record, clock| record.release(clock, lease, None))?;
+                backend.transact(&key, Some(lease), |record, clock| record.acquire(clock, &ask(lease, None)))?;
+                backend.transact(&key, Some(lease), |record, clock| record.release(clock, lease, None))?;
             }
             done.store(true, Ordering::Relaxed);
             reader.join().expect("no read saw one expire");
@@ -363,7 +363,7 @@ pub(super) mod tests {
         let backend = FileBackend::open(folder.path(), true).expect("it is ours");
         let (key, lease) = (Key::parse("k").expect("a key"), LeaseId::new([1; 16]));
         let ask = ask(lease, Some(ttl));
-        backend.transact(&key, Some(lease), None, |record, clock| record.acquire(clock, &ask)).expect("it is free");
+        backend.transact(&key, Some(lease), |record, clock| record.acquire(clock, &ask)).expect("it is free");
         let file = backend.directory.open_file(&key, false).expect("it is ours").expect("it is there");
         for set in [micros(set), -micros(set)] {
             let Content::Page(page) = format::read(&file).expect("it can be read") else { panic!("no page") };
@@ -372,7 +372,7 @@ pub(super) mod tests {
             let changed =
                 Page { generation: page.generation + 1, base: page.base + set, record: record.encode(), ..page };
             format::write(&file, &changed).expect("it can be written");
-            let seen = backend.read(&key).expect("it is ours").expect("it is there");
+            let seen = backend.read_record(&key).expect("it is ours").expect("it is there");
             let now = Timestamp::from_micros(wall_clock().unsigned_abs());
             let left = seen.holders[0].ends_at().expect("it has an end").since(now);
             assert!(left <= ttl && left + Duration::from_secs(20) > ttl, "{left:?}");

@@ -14,7 +14,7 @@ use super::error::RequestError;
 use super::lease::{Lease, stamp};
 use crate::model::{Holder, Key, LevelId, Record, Timestamp};
 use crate::os::clock::{BootInstant, wall_clock};
-use crate::store::engine::{CoarseTime, Remote as _};
+use crate::store::engine::{Backend as _, CoarseTime};
 use crate::store::lock;
 use crate::store::net::http::PROXY_REMEDY;
 

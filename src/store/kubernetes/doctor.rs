@@ -5,7 +5,7 @@ use super::api::Connection;
 use super::error::RequestError;
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 
 impl KubernetesBackend {
     pub(super) fn examine_server(&self, connection: &mut Connection) -> Result<Diagnosis, RequestError> {

@@ -10,8 +10,8 @@ use super::transact::participants;
 use crate::codes::log_warn_if_new;
 use crate::model::Key;
 use crate::os::clock::BootInstant;
-use crate::store::Page;
-use crate::store::engine::{CoarseTime, Read, Remote as _, Snapshot};
+use crate::store::engine::{Backend as _, CoarseTime, Read, Snapshot};
+use crate::store::{Cx, Page};
 
 /// The number of requests for single Leases that take as long as one page of a list.
 const COST_OF_PAGE: usize = 8;
@@ -25,8 +25,13 @@ struct Leases {
 
 impl KubernetesBackend {
     /// Returns a page of the keys with their records.
-    pub(super) fn list_records(&self, connection: &mut Connection, from: Option<&str>) -> Result<Page, RequestError> {
-        let Leases { items, time, next } = self.list_leases(connection, from)?;
+    pub(super) fn list_records(
+        &self,
+        cx: Cx,
+        connection: &mut Connection,
+        from: Option<&str>,
+    ) -> Result<Page, RequestError> {
+        let Leases { items, time, next } = self.list_leases(cx, connection, from)?;
         let mut page = Page::new(Vec::new(), next);
         for (key, lease) in items {
             let read = self.snapshot(&key, lease, time);
@@ -43,6 +48,7 @@ impl KubernetesBackend {
     /// Reads the records of these keys. It looks for them in the list, until that has cost as much as a request for each.
     pub(super) fn read_named(
         &self,
+        cx: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,
@@ -52,12 +58,12 @@ impl KubernetesBackend {
             return Ok(keys.iter().map(|key| self.look(connection, key, until)).collect());
         }
         let wanted: BTreeSet<&Key> = keys.iter().collect();
-        let mut page = self.list_leases(connection, None)?;
+        let mut page = self.list_leases(cx, connection, None)?;
         let (mut leases, mut pages) = (BTreeMap::new(), 1);
         loop {
             leases.extend(page.items.drain(..).filter(|(key, _)| wanted.contains(key)));
             let Some(from) = page.next.as_deref().filter(|_| pages < max_pages) else { break };
-            page = self.list_leases(connection, Some(from))?;
+            page = self.list_leases(cx, connection, Some(from))?;
             pages += 1;
         }
         let mut reads = Vec::with_capacity(keys.len());
@@ -66,7 +72,7 @@ impl KubernetesBackend {
             let listed = lease.map(|lease| self.snapshot(key, lease, page.time));
             reads.push(match listed.filter(|read| pages == 1 || !may_be_outdated(read)) {
                 Some(read) => read,
-                None => match self.look(connection, key, self.until()) {
+                None => match self.look(connection, key, cx.end()) {
                     Err(failure) if !matches!(failure, RequestError::Invalid(_)) => return Err(failure),
                     read => read,
                 },
@@ -75,10 +81,10 @@ impl KubernetesBackend {
         Ok(reads)
     }
 
-    fn list_leases(&self, connection: &mut Connection, from: Option<&str>) -> Result<Leases, RequestError> {
+    fn list_leases(&self, cx: Cx, connection: &mut Connection, from: Option<&str>) -> Result<Leases, RequestError> {
         let mut request = |from: &str| {
             let path = format!("{}&limit=200&continue={}", self.api.selection(None), encoded(from));
-            self.api.send(connection, "list", &path, &[], self.until())
+            self.api.send(connection, "list", &path, &[], cx.end())
         };
         let mut answer = request(from.unwrap_or_default())?;
         // After some minutes, the server has dropped the state in which the list began. It offers to go on in the present one.

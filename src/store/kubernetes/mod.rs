@@ -29,13 +29,18 @@ use self::error::{RequestError, ServerError};
 use self::lease::Lease;
 pub use self::url::Address as KubernetesAddress;
 use self::watch::Delivery;
-use super::engine::{Client, CoarseTime, Overflow, PollingObserver, Read, Remote, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, CoarseTime, Overflow, PollingObserver, Read, Server, Snapshot, Swapped, Write};
 use super::net::http::DATE_GRAIN;
 use super::net::socket::Endpoint;
-use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Page, Scope, SetupOutcome, StoreError};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
+use crate::store::engine::use_engine;
+
+/// The shortest lease. A heartbeat needs time for two requests, each of which is a round of consensus in the cluster.
+const MIN_TTL: Duration = Duration::from_secs(2);
 
 /// A store in the Leases of a Kubernetes namespace.
 pub struct KubernetesBackend {
@@ -53,7 +58,7 @@ impl KubernetesBackend {
     /// An operation without a time limit of its own may take up to `timeout`.
     #[must_use]
     pub fn new(address: &KubernetesAddress, timeout: Duration) -> Self {
-        let client = Client::new(address.identity(), address.to_string(), false, timeout);
+        let client = Client::new(address.identity(), address.to_string(), false, timeout).with_least_ttl(MIN_TTL);
         Self {
             client,
             api: Arc::new(Api::new(address)),
@@ -107,13 +112,12 @@ impl KubernetesBackend {
     }
 }
 
-impl Remote for KubernetesBackend {
+impl Backend for KubernetesBackend {
     type Reported = ServerError;
     type Connection = Connection;
     type Version = Lease;
 
-    /// A heartbeat needs time for two requests, each of which is a round of consensus in the cluster.
-    const LEAST_TTL: Duration = Duration::from_secs(2);
+    use_engine!();
 
     const PARALLEL_REQUESTS: usize = 16;
 
@@ -126,24 +130,18 @@ impl Remote for KubernetesBackend {
         failure.into_store_error(&self.api.address)
     }
 
-    /// Does nothing: the URL has no credentials, and those of the kubeconfig are read again after each refusal.
-    fn use_credentials(&self, _: &StoreUrl) -> bool {
-        false
-    }
-
-    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
-        let page = self.with_connection(self.until(), |connection| self.list_records(connection, from));
+    fn list_page(&self, cx: Cx, _: Scope, from: Option<&str>) -> Result<Page, RequestError> {
+        let page = self.with_connection(cx, |connection, _| self.list_records(cx, connection, from));
         page.map_err(RequestError::unchanged)
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        let until = self.until();
-        let read = self.with_connection(until, |connection| self.get(connection, &self.api.address.prefix, until));
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        let read = self.with_connection(cx, |connection, until| self.get(connection, &self.api.address.prefix, until));
         Ok(self.client.clock.note_coarse(read.map_err(RequestError::unchanged)?.1))
     }
 
-    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
-        self.with_connection(self.until(), |connection| self.examine_server(connection))
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        self.with_connection(self.context(), |connection, _| self.examine_server(connection))
     }
 
     fn clock_grain(&self) -> Duration {
@@ -151,7 +149,8 @@ impl Remote for KubernetesBackend {
     }
 
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
-        self.with_connection(until, |connection| self.check_rights(connection)).map(|()| SetupOutcome::NotNeeded)
+        self.with_connection(Cx::until(until), |connection, _| self.check_rights(connection))
+            .map(|()| SetupOutcome::NotNeeded)
     }
 
     fn set_up_script(&self) -> Option<String> {
@@ -162,7 +161,7 @@ impl Remote for KubernetesBackend {
         self.api.login.stop_plugin();
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(match watch::Listener::new(self, key)? {
             Some(listener) => Box::new(listener),
             None => Box::new(PollingObserver::new(key)),
@@ -175,8 +174,8 @@ impl Remote for KubernetesBackend {
 }
 
 impl Server for KubernetesBackend {
-    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        self.api.connect(until)
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        self.api.connect(cx.end())
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
@@ -191,11 +190,12 @@ impl Server for KubernetesBackend {
 
     fn read_many(
         &self,
+        cx: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_named(connection, keys, until)
+        self.read_named(cx, connection, keys, until)
     }
 
     fn remove(

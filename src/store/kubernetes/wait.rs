@@ -9,7 +9,7 @@ use super::lease::{HEAD, Lease, waiter_label};
 use super::watch::{Event, next_event};
 use crate::model::{LevelState, Record};
 use crate::os::clock::{self, BootInstant};
-use crate::store::engine::{Liveness, POLL_AT_HEAD, Read, Remote as _, Sleep, Snapshot, Wait, Waits, Woken};
+use crate::store::engine::{Backend as _, Liveness, POLL_AT_HEAD, Read, Sleep, Snapshot, Wait, Waits, Woken};
 use crate::store::net::http::Lines;
 use crate::store::{WaitFor, lock};
 

@@ -12,9 +12,9 @@ use super::error::RequestError;
 use super::lease::Lease;
 use crate::model::{Key, Record};
 use crate::os::clock::{self, BootInstant};
-use crate::store::engine::{POLL_AT_HEAD, Remote as _, Server as _};
+use crate::store::engine::{Backend as _, POLL_AT_HEAD, Server as _};
 use crate::store::net::http::Lines;
-use crate::store::{Changed, Observer, StoreError, lock};
+use crate::store::{Changed, Cx, Observer, StoreError, lock};
 
 /// How long a watch of an observer may be silent until it is replaced. Its connection may be dead.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
@@ -109,7 +109,7 @@ impl Listener {
     /// Starts to watch. Returns `None` if the events would not arrive.
     pub(super) fn new(backend: &KubernetesBackend, key: Option<&Key>) -> Result<Option<Self>, RequestError> {
         let (api, until) = (&backend.api, backend.until());
-        let can_watch = backend.with_connection(until, |connection| {
+        let can_watch = backend.with_connection(Cx::until(until), |connection, until| {
             let sent = BootInstant::now();
             let list = api.send(connection, "list", &format!("{}&limit=1", api.selection(None)), &[], until)?;
             *lock(&backend.latency) = BootInstant::now().since(sent);

@@ -10,6 +10,7 @@ use super::MysqlBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::Connection;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::engine::{Begun, Call, Headroom, Server as _};
 use crate::store::sql::rows::cell;
 
@@ -39,7 +40,7 @@ impl MysqlBackend {
     ///
     /// A holder that gives up its connection may not get one again, so it does not make room for other programs.
     pub(super) fn holders_are_many(&self, until: BootInstant) -> Result<bool, RequestError> {
-        let Usage { is_half, mine, waiting, most, .. } = self.current_usage(until)?;
+        let Usage { is_half, mine, waiting, most, .. } = self.current_usage(Cx::until(until))?;
         let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
         if !is_half || !are_many(mine) {
             return Ok(false);
@@ -49,7 +50,7 @@ impl MysqlBackend {
 
     /// Returns how many connections are left if the server is busy.
     pub(super) fn count_headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
-        let Usage { is_half, mine, most, free, .. } = self.current_usage(until)?;
+        let Usage { is_half, mine, most, free, .. } = self.current_usage(Cx::until(until))?;
         if !is_half {
             return Ok(None);
         }
@@ -60,13 +61,13 @@ impl MysqlBackend {
     ///
     /// Other programs may use the same login, and an idle session does not show whose it is.
     fn sessions_of_holders(&self, most: u64, until: BootInstant) -> Result<u64, RequestError> {
-        let results = self.execute(&[self.statements.count_holders(most)], until)?;
+        let results = self.execute(&[self.statements.count_holders(most)], Cx::until(until))?;
         Ok(results.first().and_then(|result| result.number(0)).unwrap_or_default() * 2)
     }
 
     /// Returns how many connections are in use, as an idle connection or a new one finds out.
-    fn current_usage(&self, until: BootInstant) -> Result<Usage, RequestError> {
-        self.with_connection(until, |connection| usage(connection, until))
+    fn current_usage(&self, cx: Cx) -> Result<Usage, RequestError> {
+        self.with_connection(cx, usage)
     }
 
     /// Locks the row of a key for a newcomer that has found it busy this often before.
@@ -74,16 +75,16 @@ impl MysqlBackend {
     /// If hundreds of clients request a key at once, each waits until the others have changed its row. So a newcomer that
     /// does not get the row at once leaves if too few connections are left. Holders and waiters stay.
     pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
-        let Call { key, until, .. } = *call;
+        let Call { key, until, cx, .. } = *call;
         match self.lock_row(call, (busy > 0).then_some(NEWCOMER_PATIENCE)) {
             Err(failure) if failure.is_locked_out() && !until.left().is_zero() => {}
             locked => return locked,
         }
-        if busy == 0 && self.current_usage(until)?.is_crowded {
+        if busy == 0 && self.current_usage(cx)?.is_crowded {
             self.client.make_room();
             return Err(RequestError::Server(ServerError::Crowded));
         }
-        self.with_connection(until, |connection| {
+        self.with_connection(cx, |connection, until| {
             let [liveness, record] = self.statements.read(key);
             let results = connection.execute(&["SELECT CONNECTION_ID()".into(), liveness, record], until)?;
             let session = results.first().and_then(|result| result.number(0));

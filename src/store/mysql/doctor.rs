@@ -12,8 +12,9 @@ use super::wire::auth;
 use super::wire::connection::{Connection, QueryResult};
 use crate::codes::FindingId;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::net::socket::Endpoint;
 use crate::store::sql::table::foreign_tables;
 
@@ -80,7 +81,7 @@ const CHECKS: [Check; 13] = [
 impl MysqlBackend {
     pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
-        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
+        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&connection.server))?;
         if connection.roll_back(self.until()) {
             self.client.idle.keep(connection);

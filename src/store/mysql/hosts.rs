@@ -12,11 +12,10 @@ use super::replication::{Replicas, Replication, if_allowed};
 use super::wire::auth;
 use super::wire::connection::Connection;
 use crate::os::clock::BootInstant;
-use crate::os::tasks;
-use crate::store::lock;
 use crate::store::net::credentials::Credentials;
 use crate::store::net::hosts::share_of_time;
 use crate::store::net::socket::Endpoint;
+use crate::store::{Cx, lock};
 
 /// The time for a login to another member. That one may be dead, and the last one may only have been slow once.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,10 +45,6 @@ impl Hosts {
     ///
     /// Returns whether it belongs to a cluster.
     pub(super) fn leave_member(&self, server: Option<&Endpoint>) -> bool {
-        // Another try has found a member that answers.
-        if tasks::is_abandoned() {
-            return false;
-        }
         let mut last = lock(&self.0);
         let member = last.as_mut().filter(|member| server.is_none_or(|server| *server == member.server));
         member.map(|member| member.is_left = true).is_some()
@@ -60,8 +55,9 @@ impl Hosts {
         &self,
         credentials: &Credentials<Address>,
         has_own_lease: HasOwnLease,
-        until: BootInstant,
+        cx: Cx,
     ) -> Result<Connection, RequestError> {
+        let until = cx.end();
         let last = lock(&self.0).clone();
         let mut servers: Vec<&Endpoint> = credentials.access.hosts.iter().collect();
         let position = last.as_ref().and_then(|last| servers.iter().position(|server| **server == last.server));
@@ -71,7 +67,7 @@ impl Hosts {
             Some(member) => member,
             None => find_primary(&servers, credentials, has_own_lease, until)?,
         };
-        if !tasks::is_abandoned() {
+        if !cx.is_abandoned() {
             let member = |cluster| Member { server: connection.server.clone(), cluster, is_left: false };
             *lock(&self.0) = connection.cluster.clone().map(member);
         }

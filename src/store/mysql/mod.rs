@@ -32,15 +32,17 @@ use self::error::{RequestError, ServerError};
 use self::hosts::Hosts;
 use self::schema::{CLOCK, Statements};
 use self::wire::connection::{Connection, QueryResult};
-use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
-use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
+use crate::store::engine::use_engine;
 
 /// The number in the row of a key, which each write raises.
 type Version = u64;
@@ -91,13 +93,14 @@ impl MysqlBackend {
     /// Executes statements over an idle connection or a new one.
     ///
     /// They may be executed twice, so they must be read-only or idempotent.
-    fn execute(&self, statements: &[String], until: BootInstant) -> Result<Vec<QueryResult>, RequestError> {
-        self.with_connection(until, |connection| connection.execute(statements, until))
+    fn execute(&self, statements: &[String], cx: Cx) -> Result<Vec<QueryResult>, RequestError> {
+        self.with_connection(cx, |connection, until| connection.execute(statements, until))
     }
 
     /// Lets the next request go to another member of the cluster, if that may not have this failure.
-    fn leave_busy_member(&self, failure: &RequestError) {
-        if failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
+    fn leave_busy_member(&self, cx: Cx, failure: &RequestError) {
+        // After an abandoned try, another one has found a member that answers.
+        if !cx.is_abandoned() && failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
             self.client.idle.distrust();
         }
     }
@@ -108,10 +111,12 @@ impl MysqlBackend {
     }
 }
 
-impl Remote for MysqlBackend {
+impl Backend for MysqlBackend {
     type Reported = ServerError;
     type Connection = Connection;
     type Version = Version;
+
+    use_engine!();
 
     const READ_BATCH: usize = crate::store::sql::rows::READ_BATCH;
 
@@ -133,25 +138,29 @@ impl Remote for MysqlBackend {
         failure.into_store_error(&self.credentials.get().access)
     }
 
-    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, RequestError> {
-        let statement = self.statements.list(reach, from.unwrap_or_default());
-        let (statements, until) = ([format!("SELECT {CLOCK}"), statement], self.until());
-        let listed = self.with_connection(until, |connection| {
-            self.read_or_leave(connection, until, |connection, until| read::execute(connection, &statements, until))
+    fn list_page(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, RequestError> {
+        let statement = self.statements.list(scope, from.unwrap_or_default());
+        let statements = [format!("SELECT {CLOCK}"), statement];
+        let listed = self.with_connection(cx, |connection, until| {
+            self.read_or_leave(connection, cx.with_end(until), |connection, until| {
+                read::execute(connection, &statements, until)
+            })
         });
         let Some(mut results) = RequestError::unless_missing(listed)? else { return Ok(Page::new(Vec::new(), None)) };
         self.note_clock(&results)?;
-        Ok(rows::page(&self.address.table, reach, &results.pop().unwrap_or_default().rows))
+        Ok(rows::page(&self.address.table, scope, &results.pop().unwrap_or_default().rows))
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        let (statements, until) = ([format!("SELECT {CLOCK}")], self.until());
-        self.note_clock(&self.with_connection(until, |connection| {
-            self.read_or_leave(connection, until, |connection, until| connection.execute(&statements, until))
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        let statements = [format!("SELECT {CLOCK}")];
+        self.note_clock(&self.with_connection(cx, |connection, until| {
+            self.read_or_leave(connection, cx.with_end(until), |connection, until| {
+                connection.execute(&statements, until)
+            })
         })?)
     }
 
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server(silence)
     }
 
@@ -160,7 +169,8 @@ impl Remote for MysqlBackend {
     }
 
     fn missing_setup(&self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        let is_missing = self.with_connection(until, |connection| self.would_create_tables(connection, until))?;
+        let is_missing =
+            self.with_connection(Cx::until(until), |connection, until| self.would_create_tables(connection, until))?;
         Ok(is_missing.then(|| format!("table '{}'", self.address.table.prefix())))
     }
 
@@ -170,11 +180,10 @@ impl Remote for MysqlBackend {
     }
 
     fn has_spare_connections(&self) -> Result<bool, RequestError> {
-        let until = self.until();
-        self.with_connection(until, |connection| crowd::has_spare_connections(connection, until))
+        self.with_connection(self.context(), crowd::has_spare_connections)
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::VersionObserver::new(self, key)?))
     }
 
@@ -185,9 +194,9 @@ impl Remote for MysqlBackend {
 }
 
 impl Server for MysqlBackend {
-    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        let has_own_lease = |connection: &mut Connection| self.has_own_lease(connection, until);
-        let connection = self.hosts.connect(&self.credentials.get(), &has_own_lease, until)?;
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        let has_own_lease = |connection: &mut Connection| self.has_own_lease(connection, cx);
+        let connection = self.hosts.connect(&self.credentials.get(), &has_own_lease, cx)?;
         self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
         Ok(connection)
     }
@@ -203,11 +212,12 @@ impl Server for MysqlBackend {
 
     fn read_many(
         &self,
+        cx: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,
     ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_rows(connection, keys, until)
+        self.read_rows(connection, keys, cx.with_end(until))
     }
 
     fn swap(
@@ -237,12 +247,12 @@ impl Server for MysqlBackend {
 
     /// After a change of roles the next connection may reach the primary, so this closes those to a read-only server.
     /// It does the same after an unknown error.
-    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, until: BootInstant) {
+    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
         let is_left = connection.cluster.is_some() && failure.is_some_and(RequestError::is_of_this_member);
         if failure.is_some_and(|failure| failure.is_read_only() || failure.is_unknown()) {
             self.client.idle.clear();
-        } else if !is_left && connection.roll_back(until) {
-            self.client.idle.keep(connection);
+        } else if !is_left && connection.roll_back(cx.end()) {
+            self.client.keep(cx, connection);
         }
     }
 }

@@ -51,12 +51,12 @@ impl Overflow for MysqlBackend {
     }
 
     fn add_entry(&self, write: &Write<'_, Version>) -> Result<bool, RequestError> {
-        let (mut statements, until) = (self.overflow_statements(write), write.call.until);
+        let (mut statements, cx) = (self.overflow_statements(write), write.call.cx);
         statements.extend(write.call.me.map(|me| self.appear(me)));
-        match self.take_connection(Some(PRESENCE), until, |connection| connection.execute(&statements, until)) {
+        match self.take_connection(Some(PRESENCE), cx, |connection, until| connection.execute(&statements, until)) {
             Ok((mut connection, results)) => {
                 connection.is_present = results.last().and_then(|result| result.number(0)) == Some(1);
-                self.put_back(connection, None, until);
+                self.put_back(connection, None, cx);
                 Ok(true)
             }
             Err(failure) if self.lacks_overflow(write.call, &failure) => Ok(false),

@@ -19,7 +19,7 @@ use crate::codes::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};
 use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
-use crate::store::engine::{Remote as _, Wait};
+use crate::store::engine::{Backend as _, Wait};
 
 /// MySQL waits for whole seconds, which it rounds. It does not wait at all for less than this.
 pub(super) const MIN_WAIT: Duration = Duration::from_millis(500);

@@ -7,6 +7,7 @@ use super::wire::connection::{Connection, QueryResult};
 use super::{MysqlBackend, Version};
 use crate::model::{Key, LevelId, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::engine::{Read, Snapshot};
 use crate::store::sql::rows::{self, Row, cell};
 
@@ -51,21 +52,21 @@ impl MysqlBackend {
     pub(super) fn read_or_leave<T>(
         &self,
         connection: &mut Connection,
-        until: BootInstant,
+        cx: Cx,
         read: impl FnOnce(&mut Connection, BootInstant) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
-        let until = if connection.cluster.is_some() { BootInstant::now().after(until.left() / 2) } else { until };
-        read(connection, until).inspect_err(|failure| self.leave_busy_member(failure))
+        let until = if connection.cluster.is_some() { BootInstant::now().after(cx.time_left() / 2) } else { cx.end() };
+        read(connection, until).inspect_err(|failure| self.leave_busy_member(cx, failure))
     }
 
     pub(super) fn read_rows(
         &self,
         connection: &mut Connection,
         keys: &[Key],
-        until: BootInstant,
+        cx: Cx,
     ) -> Result<Vec<Read<Self>>, RequestError> {
         let statements = self.statements.read_many(keys);
-        let read = self.read_or_leave(connection, until, |connection, until| execute(connection, &statements, until));
+        let read = self.read_or_leave(connection, cx, |connection, until| execute(connection, &statements, until));
         let results = RequestError::unless_missing(read)?;
         let mut results = results.into_iter().flatten().map(|result| result.rows);
         let (liveness, records) = (results.next().unwrap_or_default(), results.next().unwrap_or_default());

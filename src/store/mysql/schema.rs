@@ -6,7 +6,7 @@
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
-use crate::store::Reach;
+use crate::store::Scope;
 use crate::store::engine::overflow::BATCH_SIZE;
 use crate::store::net::into_text;
 use crate::store::sql::rows::{READ_BATCH, is_listed, overflow_name};
@@ -236,8 +236,8 @@ impl Statements {
     }
 
     /// Reads the page of rows after a name, and for each whether the list needs it.
-    pub(super) fn list(&self, reach: Reach, after: &str) -> String {
-        self.page(&is_listed(reach, "record"), &format!("name > {}", literal(after)))
+    pub(super) fn list(&self, scope: Scope, after: &str) -> String {
+        self.page(&is_listed(scope, "record"), &format!("name > {}", literal(after)))
     }
 
     /// Reads the versions of the records and the lengths of the overflow queues: of one key, or of the page after a name.

@@ -6,16 +6,19 @@ use super::schema::{self, READ_ONLY};
 use super::wire::connection::Connection;
 use super::wire::session;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::api::error::shown;
 use crate::store::engine::Server as _;
 
 impl MysqlBackend {
     /// Creates the tables if they do not exist.
     pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
-        if RequestError::unless_missing(self.execute(&[self.look_at_tables()], until))?.is_some() {
+        if RequestError::unless_missing(self.execute(&[self.look_at_tables()], Cx::until(until)))?.is_some() {
             return Ok(());
         }
-        self.with_connection(until, |connection| create(connection, &schema::creation(&self.address.table), until))
+        self.with_connection(Cx::until(until), |connection, until| {
+            create(connection, &schema::creation(&self.address.table), until)
+        })
     }
 
     /// Returns whether the first lock would create the tables. Fails as that lock would if it could not.

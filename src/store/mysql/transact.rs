@@ -21,8 +21,7 @@ use super::wire::session;
 use super::{MysqlBackend, Version};
 use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::os::send_time;
-use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server as _, Swapped, Transactions, Write};
 
 /// How long the server usually waits for the next statement in a transaction.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -108,9 +107,9 @@ impl Transactions for MysqlBackend {
             log::debug!("{}; retrying without GET_LOCK", self.error(failure));
             return Ok(Delay::NONE);
         }
-        self.leave_busy_member(&failure);
+        self.leave_busy_member(call.cx, &failure);
         let others_use_row = || {
-            let found = self.execute(&[self.statements.version(call.key)], call.until);
+            let found = self.execute(&[self.statements.version(call.key)], call.cx);
             found.is_ok_and(|found| {
                 self.locked_rows.has_changed(call.key, found.first().and_then(|result| result.value(0)))
             })
@@ -122,9 +121,10 @@ impl Transactions for MysqlBackend {
 impl MysqlBackend {
     /// Locks the row of a key, and reads its record. Waits for the row for up to `patience`, or not at all.
     pub(super) fn lock_row(&self, call: &Call<'_>, patience: Option<Duration>) -> Result<Begun<Self>, RequestError> {
-        let Call { key, until, .. } = *call;
-        let (connection, snapshot) = self.take_connection(Self::WRITER, until, |connection| {
-            send_time::note();
+        let key = call.key;
+        let mut sent = None;
+        let (connection, snapshot) = self.take_connection(Self::WRITER, call.cx, |connection, until| {
+            sent.get_or_insert_with(BootInstant::now);
             // The server counts whole seconds. If this is too long, the client gives up first.
             let patience = patience.map(|patience| patience.min(until.left()).as_secs());
             connection.turnstile = self.turnstile(key);
@@ -158,7 +158,7 @@ impl MysqlBackend {
             self.is_shared.store(!connection.is_session(state.number(1)), Ordering::Relaxed);
             self.parse_rows(key, record.rows.first(), &liveness.rows, state.value(0))
         })?;
-        Ok(Begun::Read(connection, snapshot))
+        Ok(Begun::Read { connection, snapshot, sent })
     }
 
     /// Returns the statements that write a record, and the version that it then has.

@@ -10,7 +10,7 @@ use super::schema::Statements;
 use super::wire::connection::Connection;
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::sql::versions::{OBSERVER_POLL, ObservedRows, REPLY_TIMEOUT};
 use crate::store::{Changed, Observer, StoreError};
 
@@ -26,7 +26,7 @@ pub(super) struct VersionObserver {
 
 impl VersionObserver {
     pub(super) fn new(backend: &MysqlBackend, key: Option<&Key>) -> Result<Self, RequestError> {
-        let connection = backend.connect(backend.until())?;
+        let connection = backend.connect(backend.context())?;
         let mut observer = Self {
             connection,
             rows: ObservedRows::new(key),

@@ -13,9 +13,10 @@ use super::{NatsBackend, RequestError};
 use crate::codes::FindingId;
 use crate::model::Timestamp;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::api::error::PRUNE_ADVICE;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::DeadlineSocket;
 
@@ -83,7 +84,7 @@ const CHECKS: [Check; 12] = [
 impl NatsBackend {
     pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
-        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
+        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let server = connection.server.clone();
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&server))?;
         self.client.idle.keep(connection);
@@ -113,7 +114,7 @@ impl NatsBackend {
         let until = BootInstant::now().after(AUDIT_TIMEOUT).min(self.until());
         let api = self.address.bucket.stream_api("INFO");
         let subject = format!("{}.INFO", api.rsplit_once(".STREAM.INFO.")?.0);
-        let replies = self.connect(until).ok()?.request(&[plain(subject, "")], until).ok()?;
+        let replies = self.connect(Cx::until(until)).ok()?.request(&[plain(subject, "")], until).ok()?;
         let account: Value = serde_json::from_slice(replies.first()?).ok()?;
         // An account may have limits for each number of replicas.
         let tier = account["tiers"].get(format!("R{}", bucket.num_replicas)).unwrap_or(&account);

@@ -15,7 +15,7 @@ use super::wire::connection::{Connection, Request, plain};
 use crate::codes::log_info;
 use crate::model::{Key, LevelId, Record};
 use crate::os::clock::{BootInstant, jitter};
-use crate::store::engine::{Backoff, Call, Remote as _, Write};
+use crate::store::engine::{Backend as _, Backoff, Call, Write};
 
 /// The number of subjects for the entries of one key.
 const SLOTS: u64 = 4096;

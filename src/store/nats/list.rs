@@ -9,15 +9,19 @@ use super::error::RequestError;
 use super::wire::connection::{Connection, plain};
 use super::{NatsBackend, address, schema};
 use crate::codes::log_warn_if_new;
-use crate::store::Page;
-use crate::store::engine::Remote as _;
+use crate::store::{Cx, Page};
 
 /// The number of subjects by which a page overlaps the last one.
 const OVERLAP: usize = 1000;
 
 impl NatsBackend {
     /// Returns a page of the keys. `from` has the offset at which the last page has ended, and its last subject.
-    pub(super) fn list_subjects(&self, connection: &mut Connection, from: Option<&str>) -> Result<Page, RequestError> {
+    pub(super) fn list_subjects(
+        &self,
+        cx: Cx,
+        connection: &mut Connection,
+        from: Option<&str>,
+    ) -> Result<Page, RequestError> {
         let (end, last) = from.and_then(|from| from.split_once(' ')).unwrap_or_default();
         let mut offset: usize = end.parse().unwrap_or_default();
         let (bucket, prefix) = (&self.address.bucket, self.address.bucket.records());
@@ -25,7 +29,7 @@ impl NatsBackend {
             offset = offset.saturating_sub(OVERLAP);
             let request = json!({ "subjects_filter": format!("{prefix}>"), "offset": offset }).to_string();
             let request = plain(bucket.stream_api("INFO"), request);
-            let reply = &connection.request(&[request], self.end_of_read(self.until()))?[0];
+            let reply = &connection.request(&[request], self.end_of_read(cx.end()))?[0];
             let info = schema::parse_info(reply, &self.address)?.unwrap_or_default();
             if offset == 0 || info.state.subjects.keys().next().is_some_and(|first| first.as_str() <= last) {
                 break info;

@@ -30,15 +30,17 @@ pub use self::address::Address as NatsAddress;
 use self::error::{RequestError, ServerError};
 use self::value::Version;
 use self::wire::connection::{Connection, KnownServer};
-use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::hosts::share_of_time;
 use super::net::socket::Endpoint;
 use super::retry::retry;
-use super::{ErrorKind, Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl, lock};
+use super::{ErrorKind, Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl, lock};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
+use crate::store::engine::use_engine;
 
 /// The maximum number of servers to try that the URL does not name. They share the time with the others, and clients may
 /// be unable to reach them.
@@ -88,15 +90,18 @@ impl NatsBackend {
 
     /// Returns a connection with a subscription to a subject.
     fn listen(&self, subject: &str, until: BootInstant) -> Result<Connection, RequestError> {
-        let subscribed = self.take_connection(Some(subject), until, |connection| connection.subscribe(subject, until));
+        let subscribed = self
+            .take_connection(Some(subject), Cx::until(until), |connection, until| connection.subscribe(subject, until));
         Ok(subscribed.map_err(RequestError::unchanged)?.0)
     }
 }
 
-impl Remote for NatsBackend {
+impl Backend for NatsBackend {
     type Reported = ServerError;
     type Connection = Connection;
     type Version = Version;
+
+    use_engine!();
 
     const READ_BATCH: usize = 200;
 
@@ -130,43 +135,44 @@ impl Remote for NatsBackend {
         let advice = failure.prune_advice(self.reports_time.load(Ordering::Relaxed));
         let mut error = failure.into_store_error(&self.credentials.get().access);
         if let Some(advice) = advice {
-            error.words = format!("{}; {advice}", error.words);
+            error.message = format!("{}; {advice}", error.message);
         }
-        if may_pass { StoreError { trouble: ErrorKind::Unreachable, ..error } } else { error }
+        if may_pass { StoreError { kind: ErrorKind::Unreachable, ..error } } else { error }
     }
 
-    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
-        let page = self.with_connection(self.until(), |connection| self.list_subjects(connection, from));
+    fn list_page(&self, cx: Cx, _: Scope, from: Option<&str>) -> Result<Page, RequestError> {
+        let page = self.with_connection(cx, |connection, _| self.list_subjects(cx, connection, from));
         page.map_err(RequestError::unchanged)
     }
 
     fn verify_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
         let check = || {
-            let until = self.until();
-            let info = self.with_connection(until, |connection| schema::read_info(connection, &self.address, until))?;
+            let info = self.with_connection(self.context(), |connection, until| {
+                schema::read_info(connection, &self.address, until)
+            })?;
             info.map_or(Ok(()), |info| self.check_purge(&info))
         };
         retry(timeout, || Duration::ZERO, || check().map_err(|failure| self.error(failure)))
     }
 
     /// Returns the server's time, whether or not the bucket exists.
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
         let any_key = Key::parse("clock").map_err(|_| RequestError::Protocol)?;
-        let time = self.with_connection(self.until(), |connection| {
-            let snapshot = self.read_snapshot(connection, &any_key, true, self.end_of_read(self.until()))?;
+        let time = self.with_connection(cx, |connection, until| {
+            let snapshot = self.read_snapshot(connection, &any_key, true, self.end_of_read(until))?;
             snapshot.map_or_else(|| self.time_without_bucket(connection), |snapshot| Ok(snapshot.now))
         });
         time.map_err(RequestError::unchanged)
     }
 
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server(silence)
     }
 
     /// Creates the bucket if it is missing, and checks its settings.
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         let read_info = |connection: &mut Connection| schema::read_info(connection, &self.address, self.until());
-        self.with_connection(until, |connection| {
+        self.with_connection(Cx::until(until), |connection, _| {
             if read_info(connection)?.is_none() {
                 schema::create(connection, &self.address, self.until())?;
                 read_info(connection)?;
@@ -179,7 +185,7 @@ impl Remote for NatsBackend {
         Some(schema::script(&self.address))
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::Listener::new(self, key)?))
     }
 }
@@ -187,7 +193,8 @@ impl Remote for NatsBackend {
 impl Server for NatsBackend {
     const FAILS_OVER: bool = true;
 
-    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        let until = cx.end();
         let servers = lock(&self.servers).clone();
         let first = self.first_server.load(Ordering::Relaxed);
         let credentials = self.credentials.get();
@@ -218,6 +225,7 @@ impl Server for NatsBackend {
 
     fn read_many(
         &self,
+        _: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,

@@ -13,8 +13,9 @@ use super::value::{Snapshot, Version};
 use super::wire::connection::{Connection, plain};
 use crate::model::{LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
 use crate::os::clock::{BootInstant, jitter};
+use crate::store::Cx;
 use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS};
-use crate::store::engine::{Call, Overflow, Place, QueueLimits, Refill, Remote as _, Server as _, Wait, Write};
+use crate::store::engine::{Call, Overflow, Place, QueueLimits, Refill, Server as _, Wait, Write};
 
 const LIMITS: QueueLimits = QueueLimits::USUAL;
 
@@ -120,11 +121,12 @@ impl Overflow for NatsBackend {
         connection: &mut Connection,
         record: &mut Record,
         now: Timestamp,
+        cx: Cx,
     ) -> Result<(), RequestError> {
         let (mut next, mut is_last) = (record.overflow_start, false);
         while !is_last {
-            let entries = self.read_numbers(connection, &record.key, next..next + ENTRY_BATCH, self.until())?;
-            let listening = self.are_listening(connection, &entries, SHOWN, None, now, self.until())?;
+            let entries = self.read_numbers(connection, &record.key, next..next + ENTRY_BATCH, cx.end())?;
+            let listening = self.are_listening(connection, &entries, SHOWN, None, now, cx.end())?;
             next += ENTRY_BATCH;
             is_last = entries.last().and_then(|last| number(last)).is_none_or(|last| last + MAX_GAP < next);
             let here = entries.into_iter().zip(listening).filter(|(_, is_listening)| *is_listening);

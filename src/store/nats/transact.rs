@@ -15,7 +15,7 @@ use crate::codes::log_info;
 use crate::model::{LevelId, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::engine::notify::LOOK;
-use crate::store::engine::{Backoff, Call, Liveness, Read, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Backend as _, Backoff, Call, Liveness, Read, Server as _, Swapped, Transactions, Write};
 
 /// How long a holder may rely on the sequence number of its record. In a new bucket, numbers begin again.
 const MAX_VERSION_AGE: Duration = Duration::from_millis(500);

@@ -7,7 +7,7 @@ use super::address::{Address, decode};
 use super::{Connection, NatsBackend, RequestError};
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 use crate::store::{Changed, Observer, StoreError};
 
 /// How long a server may be silent until it is checked with a PING.

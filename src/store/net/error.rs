@@ -10,7 +10,7 @@ use super::budget::TooLarge;
 use super::socket::Endpoint;
 use super::{stream, tls};
 use crate::os::sys;
-use crate::store::{ErrorKind, StoreError};
+use crate::store::{ErrorKind, Rejection, StoreError};
 
 /// Why a request to a server failed. `S` is the type of the errors that the server itself reports.
 #[derive(Debug)]
@@ -264,17 +264,17 @@ impl<S: ClassifyError> RequestError<S> {
         let is_unknown = self.is_unknown();
         let is_blocked = matches!(&self, Self::Server(reported) if reported.is_blocked());
         let definite = matches!(&self, Self::Server(reported) if reported.is_definite() && !is_unknown);
-        let (trouble, message) = match self {
+        let (kind, message) = match self {
             Self::Unchanged(failure) => return failure.describe(name, address).before_anything(),
             Self::Rationed(failure) => {
-                return StoreError { trouble: ErrorKind::Contended, ..failure.describe(name, address) };
+                return StoreError { kind: ErrorKind::Contended, ..failure.describe(name, address) };
             }
             Self::AtServer(server, failure) => return failure.describe(&S::server_name(address, &server), address),
             Self::PassedOver(server, failure) => {
                 let error = failure.describe(name, address);
-                let words =
+                let message =
                     format!("{error}; {server} takes writes, but was passed over, because it may be a second store");
-                return StoreError { words, ..error };
+                return StoreError { message, ..error };
             }
             // Only the server's own texts can repeat a password. In dlock's texts, a short password could match
             // ordinary words.
@@ -294,8 +294,12 @@ impl<S: ClassifyError> RequestError<S> {
                 (ErrorKind::Contended, "every write failed, because other clients changed the data first".into())
             }
         };
-        let mut error = StoreError::new(trouble, format_args!("{name}: {message}"));
-        error.refused |= is_blocked || is_unknown && trouble == ErrorKind::Unfit;
+        let mut error = StoreError::new(kind, format_args!("{name}: {message}"));
+        if is_blocked {
+            error.rejection = Some(Rejection::LockedTable);
+        } else if is_unknown && kind == ErrorKind::Unfit {
+            error.rejection = Some(Rejection::Unknown);
+        }
         if definite { error.before_anything() } else { error }
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Mutex;
 
 use super::error::{ClassifyError, RequestError};
-use crate::os::tasks;
 use crate::store::lock;
 
 /// A connection that can be kept in a pool.
@@ -56,10 +55,6 @@ impl<C: PooledConnection> ConnectionPool<C> {
 
     /// Returns a connection that has just answered to the pool.
     pub(in crate::store) fn keep(&self, connection: C) {
-        // Another try was faster, maybe because this connection leads to a former primary.
-        if tasks::is_abandoned() {
-            return;
-        }
         lock(&self.trusted).push(connection);
         lock(&self.distrusted).take();
     }
@@ -68,10 +63,6 @@ impl<C: PooledConnection> ConnectionPool<C> {
     ///
     /// One stays open until another has answered.
     pub(in crate::store) fn distrust(&self) {
-        // Another try has found a connection that works.
-        if tasks::is_abandoned() {
-            return;
-        }
         if let Some(last) = std::mem::take(&mut *lock(&self.trusted)).pop() {
             *lock(&self.distrusted) = Some(last);
         }

@@ -35,7 +35,7 @@ enum Kind {
 
 impl From<StoreError> for Reported {
     fn from(error: StoreError) -> Self {
-        Self { kind: error.kind(), maybe_done: error.maybe_done, message: error.words }
+        Self { kind: error.kind(), maybe_done: error.maybe_done, message: error.message }
     }
 }
 
@@ -70,6 +70,6 @@ impl ClassifyError for Reported {
 /// Converts a failure. The messages of the helper name their directory already.
 pub(super) fn for_user(failure: RequestError, address: &NfsAddress) -> StoreError {
     let RequestError::Server(reported) = failure.cause() else { return failure.into_store_error(address) };
-    let words = reported.message.clone();
-    StoreError { words, ..failure.into_store_error(address) }
+    let message = reported.message.clone();
+    StoreError { message, ..failure.into_store_error(address) }
 }

@@ -34,8 +34,8 @@ pub(crate) use self::url::NfsAddress;
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::{Client, CoarseTime, PollingObserver, Remote, Server as _};
-use crate::store::{ErrorKind, Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl, lock};
+use crate::store::engine::{Backend, Client, CoarseTime, PollingObserver, Server as _, use_engine};
+use crate::store::{Cx, ErrorKind, Observer, Page, Scope, SetupOutcome, StoreError, lock};
 
 /// How far a time stamp with a fraction may lag. It has the time of the last tick of the server's kernel, which can be late.
 const FINE_GRAIN: Duration = Duration::from_millis(100);
@@ -72,10 +72,12 @@ impl NfsBackend {
     }
 }
 
-impl Remote for NfsBackend {
+impl Backend for NfsBackend {
     type Reported = Reported;
     type Connection = Connection;
     type Version = Version;
+
+    use_engine!();
 
     const READ_BATCH: usize = 1;
 
@@ -87,37 +89,31 @@ impl Remote for NfsBackend {
         let mut error = error::for_user(failure, &self.address);
         // A server refuses all clients while it reloads its exports.
         if error.kind() == ErrorKind::Untrusted && lock(&self.last_time).is_some() {
-            error.trouble = ErrorKind::Unreachable;
+            error.kind = ErrorKind::Unreachable;
         }
         error
     }
 
-    fn use_credentials(&self, _: &StoreUrl) -> bool {
-        false
-    }
-
-    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+    fn list_page(&self, cx: Cx, _: Scope, from: Option<&str>) -> Result<Page, RequestError> {
         let request = Request::List { from: from.and_then(|from| from.parse().ok()).unwrap_or_default() };
-        let until = self.until();
         let Listed { keys, unusable, next } =
-            self.with_connection(until, |connection| connection.ask(&request, until))?;
+            self.with_connection(cx, |connection, until| connection.ask(&request, until))?;
         let unnamed = unusable.into_iter().map(|(key, why)| (key, self.error(RequestError::Invalid(why))));
         Ok(Page { unnamed: unnamed.collect(), ..Page::new(keys, next.map(|next| next.to_string())) })
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        let until = self.until();
-        let time = self.with_connection(until, |connection| self.time(connection, Duration::ZERO, until))?;
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        let time = self.with_connection(cx, |connection, until| self.time(connection, Duration::ZERO, until))?;
         Ok(self.client.clock.note_coarse(time))
     }
 
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
-        let until = self.until();
-        let facts = self.with_connection(until, |connection| connection.ask(&Request::Examine, until))?;
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+        let facts =
+            self.with_connection(self.context(), |connection, until| connection.ask(&Request::Examine, until))?;
         Ok(doctor::diagnose(&self.address, &facts, silence))
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(match key {
             Some(_) => Box::new(PollingObserver::new(key)),
             None => Box::new(watch::Watch::new(Self::new(&self.address, self.until().left()))?),
@@ -130,6 +126,7 @@ impl Remote for NfsBackend {
 
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
         let request = Request::SetUp { may_be_local: self.address.may_be_local };
-        self.with_connection(until, |connection| connection.ask(&request, until)).map(|()| SetupOutcome::Ready)
+        self.with_connection(Cx::until(until), |connection, until| connection.ask(&request, until))
+            .map(|()| SetupOutcome::Ready)
     }
 }

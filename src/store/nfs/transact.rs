@@ -12,6 +12,7 @@ use super::error::RequestError;
 use super::protocol::{Found, Head, Renamed, Request, Swap};
 use crate::model::{Key, Record, RecordError};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::api::error::no_record;
 use crate::store::engine::{
     Backoff, Call, Overflow, Polling, Read, RecentWrites, Server, Sleep, Snapshot, Swapped, Transactions, Wait, Waits,
@@ -101,8 +102,8 @@ fn decode(key: &Key, contents: &str) -> Result<Stored<Record>, RecordError> {
 }
 
 impl Server for NfsBackend {
-    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        Connection::open(&self.address.path, until)
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        Connection::open(&self.address.path, cx.end())
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
@@ -154,7 +155,9 @@ impl Waits for NfsBackend {
         let read = self.snapshot(connection, wait.key, state.last.as_ref(), TIME_FOR_READS, until)?;
         if let Some(deleted) = state.note(&read, sent) {
             let create = |record: &Record| {
-                self.with_connection(until, |other| self.replace(other, Version::default(), record, until))
+                self.with_connection(Cx::until(until), |other, until| {
+                    self.replace(other, Version::default(), record, until)
+                })
             };
             // Another client may have been faster. The caller's next request shows what happened.
             deleted.restore(read.now, until, |record| create(record).is_ok());

@@ -8,9 +8,8 @@ use super::NfsBackend;
 use super::error::RequestError;
 use super::protocol::{Found, Head, Request};
 use crate::model::{Key, Record};
-use crate::store::api::listing::keys_of_all_pages;
-use crate::store::engine::{PollingObserver, Remote as _, Server as _};
-use crate::store::{Changed, Observer, Reach, StoreError};
+use crate::store::engine::{Backend as _, PollingObserver, Server as _};
+use crate::store::{Changed, Observer, Scope, StoreError};
 
 /// An observer of all keys.
 pub(super) struct Watch {
@@ -25,16 +24,31 @@ impl Watch {
         watch.look().map(|_| watch)
     }
 
+    /// Returns the keys of all pages of the list.
+    fn keys(&self) -> Result<BTreeSet<Key>, RequestError> {
+        let (mut keys, mut from) = (BTreeSet::new(), None);
+        loop {
+            let page = self.backend.list_page(self.backend.context(), Scope::All, from.as_deref())?;
+            keys.extend(page.keys);
+            from = page.next;
+            if from.is_none() {
+                return Ok(keys);
+            }
+        }
+    }
+
     /// Returns the keys that have changed since the last call.
     fn look(&mut self) -> Result<BTreeSet<Key>, RequestError> {
         // That also finds a store which has been moved or unmounted.
-        self.backend.ask_clock()?;
+        self.backend.ask_clock(self.backend.context())?;
         let before = mem::take(&mut self.heads);
-        for key in keys_of_all_pages(|from| self.backend.list_page(Reach::All, from))? {
+        for key in self.keys()? {
             let known = before.get(&key).copied();
             let request = Request::Read { key: key.clone(), known };
-            let until = self.backend.until();
-            let head = match self.backend.with_connection(until, |connection| connection.ask(&request, until))? {
+            let head = match self
+                .backend
+                .with_connection(self.backend.context(), |connection, until| connection.ask(&request, until))?
+            {
                 Found::Known => known,
                 Found::Record { head, .. } => Some(head),
                 Found::Nothing | Found::Unusable(_) => None,

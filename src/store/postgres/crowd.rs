@@ -11,7 +11,7 @@ use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult, plain};
 use crate::os::clock::{BootInstant, jitter};
 use crate::store::engine::{Admission, Begun, Call, Headroom, Server as _};
-use crate::store::lock;
+use crate::store::{Cx, lock};
 
 /// Reads a row for each limit that applies: of the server, and unless the login is a superuser, of the database and of the login.
 ///
@@ -55,29 +55,29 @@ impl PostgresBackend {
     /// If hundreds of clients request a key at once, each waits until the others have changed its row. So a newcomer that
     /// does not get the row soon leaves if too few connections are left. Holders and waiters stay.
     pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>) -> Result<Begun<Self>, RequestError> {
-        let Call { key, until, .. } = *call;
+        let Call { key, until, cx, .. } = *call;
         // After a refusal, each second try does not lock the row for nothing. The others notice a key that is free now.
         if !call.replaces && self.was_refused.swap(false, Ordering::Relaxed) {
-            self.leave_if_crowded(until)?;
+            self.leave_if_crowded(cx)?;
         }
         // A client that has lost the race to insert the row has had its turn, and does not queue again.
         let is_newcomer = call.is_newcomer && call.lost_races == 0;
         match self.lock_row(call, false, if is_newcomer { NEWCOMER_PATIENCE } else { until.left() }) {
             Err(failure) if failure.is_locked_out() && is_newcomer => {
-                let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], until)?;
+                let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], cx)?;
                 if is_true(&results, 0) {
-                    self.leave_if_crowded(until)?;
+                    self.leave_if_crowded(cx)?;
                 }
                 self.note_row(key, &results);
-                self.with_connection(until, |connection| self.read_row(connection, key, until)).map(Begun::Busy)
+                self.with_connection(cx, |connection, until| self.read_row(connection, key, until)).map(Begun::Busy)
             }
             locked => locked,
         }
     }
 
     /// Returns an error, and closes the connections, if further waiters have to try again later.
-    fn leave_if_crowded(&self, until: BootInstant) -> Result<(), RequestError> {
-        if self.with_connection(until, |connection| usage(connection, until))?.has_no_room {
+    fn leave_if_crowded(&self, cx: Cx) -> Result<(), RequestError> {
+        if self.with_connection(cx, usage)?.has_no_room {
             self.client.make_room();
             return Err(RequestError::Server(ServerError::Crowded));
         }
@@ -99,7 +99,7 @@ impl PostgresBackend {
 
     /// Returns how many connections are left if the server is busy.
     pub(super) fn count_headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
-        Ok(self.with_connection(until, |connection| usage(connection, until))?.headroom)
+        Ok(self.with_connection(Cx::until(until), usage)?.headroom)
     }
 
     /// Returns whether holders should disconnect between their heartbeats.
@@ -107,7 +107,7 @@ impl PostgresBackend {
         if lock(&self.crowded_until).is_some_and(|until| !until.left().is_zero()) {
             return Ok(true);
         }
-        let Usage { has_many_holders, .. } = self.with_connection(until, |connection| usage(connection, until))?;
+        let Usage { has_many_holders, .. } = self.with_connection(Cx::until(until), usage)?;
         *lock(&self.crowded_until) =
             has_many_holders.then(|| BootInstant::now().after(CROWDED_SPAN + jitter(CROWDED_SPAN)));
         Ok(has_many_holders)

@@ -7,9 +7,10 @@ use super::PostgresBackend;
 use super::error::{RequestError, in_other_schema, published};
 use super::wire::connection::{Connection, plain, with};
 use crate::codes::FindingId;
+use crate::store::Cx;
 use crate::store::api::error::shown;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::sql::table::foreign_tables;
 
 /// The oldest version that dlock supports, and the newest that it was tested with.
@@ -95,7 +96,7 @@ const CHECKS: [Check; 16] = [
 impl PostgresBackend {
     pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         let until = self.until();
-        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
+        let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let facts = self.collect(&mut connection).map_err(|failure| failure.at_server(&connection.server))?;
         self.client.idle.keep(connection);
         let mut diagnosis = Diagnosis::default();
@@ -118,8 +119,9 @@ impl PostgresBackend {
         let is_standby = state.value(0) == Some("t");
         if !is_standby {
             // This tests whether notifications arrive.
-            let until = self.until();
-            self.with_connection(until, |connection| self.listen(connection, &self.channels.changes, until))?;
+            self.with_connection(self.context(), |connection, until| {
+                self.listen(connection, &self.channels.changes, until)
+            })?;
         }
         Ok(Facts {
             settings: settings.rows.iter().filter_map(pair).collect(),

@@ -39,16 +39,18 @@ use self::schema::{CLOCK, Statements};
 use self::transact::UnconfirmedCommit;
 use self::wire::backlog::Backlog;
 use self::wire::connection::{Connection, QueryResult, Statement, plain, with};
-use super::engine::{Client, Read, Remote, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
 use super::net::cancel::CancelToken;
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
 use super::sql::versions::LockedRows;
-use super::{Observer, Page, Reach, SetupOutcome, StoreError, StoreUrl};
+use super::{Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
+use crate::store::engine::use_engine;
 
 /// The transaction that has last written a row, if it was read. Writes do not need it: they compare the record.
 type Version = Option<String>;
@@ -113,14 +115,15 @@ impl PostgresBackend {
     /// Executes statements over an idle connection or a new one.
     ///
     /// They may be executed twice, so they must be read-only or idempotent.
-    fn execute(&self, statements: &[Statement], until: BootInstant) -> Result<Vec<QueryResult>, RequestError> {
-        self.with_connection(until, |connection| connection.execute(statements, until))
+    fn execute(&self, statements: &[Statement], cx: Cx) -> Result<Vec<QueryResult>, RequestError> {
+        self.with_connection(cx, |connection, until| connection.execute(statements, until))
     }
 
     /// Returns whether a server shows that it has the locks: it has standbys, or the lease of the present request.
     ///
     /// Fails for a standby.
-    fn is_in_charge(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+    fn is_in_charge(&self, connection: &mut Connection, cx: Cx) -> Result<bool, RequestError> {
+        let until = cx.end();
         let role = connection.execute(&[plain(ROLE)], until)?.pop().unwrap_or_default();
         if role.is_true(0) {
             return Err(RequestError::Server(ServerError::Standby));
@@ -130,7 +133,7 @@ impl PostgresBackend {
         }
         connection.is_for_one_request = true;
         // A subscriber has the lease, too, but its publisher would not learn of a renewal.
-        Ok(self.has_own_lease(connection, until)? && !self.is_subscribed(connection, until)?)
+        Ok(self.has_own_lease(connection, cx)? && !self.is_subscribed(connection, until)?)
     }
 
     /// Parses the result of [`CLOCK`], and remembers the time.
@@ -139,10 +142,12 @@ impl PostgresBackend {
     }
 }
 
-impl Remote for PostgresBackend {
+impl Backend for PostgresBackend {
     type Reported = ServerError;
     type Connection = Connection;
     type Version = Version;
+
+    use_engine!();
 
     const READ_BATCH: usize = crate::store::sql::rows::READ_BATCH;
 
@@ -160,19 +165,19 @@ impl Remote for PostgresBackend {
         failure.into_store_error(&self.credentials.get().access)
     }
 
-    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, RequestError> {
-        let (list, until) = (schema::list(&self.address.table, reach), self.until());
-        let rows = self.with_connection(until, |connection| {
+    fn list_page(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, RequestError> {
+        let list = schema::list(&self.address.table, scope);
+        let rows = self.with_connection(cx, |connection, until| {
             self.read_table(connection, with(&list, [from.unwrap_or_default().into()]), None, until)
         })?;
-        Ok(rows::page(&self.address.table, reach, &rows))
+        Ok(rows::page(&self.address.table, scope, &rows))
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        self.note_clock(&self.execute(&[plain(CLOCK)], self.until())?)
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        self.note_clock(&self.execute(&[plain(CLOCK)], cx)?)
     }
 
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server(silence)
     }
 
@@ -181,7 +186,8 @@ impl Remote for PostgresBackend {
     }
 
     fn missing_setup(&self, until: BootInstant) -> Result<Option<String>, RequestError> {
-        let is_missing = self.with_connection(until, |connection| self.would_create_tables(connection, until))?;
+        let is_missing =
+            self.with_connection(Cx::until(until), |connection, until| self.would_create_tables(connection, until))?;
         Ok(is_missing.then(|| format!("table '{}'", self.address.table.prefix())))
     }
 
@@ -190,11 +196,10 @@ impl Remote for PostgresBackend {
     }
 
     fn has_spare_connections(&self) -> Result<bool, RequestError> {
-        let until = self.until();
-        self.with_connection(until, |connection| crowd::has_spare_connections(connection, until))
+        self.with_connection(self.context(), crowd::has_spare_connections)
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::Listener::new(self, key)?))
     }
 
@@ -210,9 +215,9 @@ impl Remote for PostgresBackend {
 }
 
 impl Server for PostgresBackend {
-    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        let is_in_charge = |connection: &mut Connection| self.is_in_charge(connection, until);
-        Connection::open(&self.credentials.get(), &self.backlog, &is_in_charge, until)
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        let is_in_charge = |connection: &mut Connection| self.is_in_charge(connection, cx);
+        Connection::open(&self.credentials.get(), &self.backlog, &is_in_charge, cx.end())
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
@@ -225,6 +230,7 @@ impl Server for PostgresBackend {
 
     fn read_many(
         &self,
+        _: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,
@@ -250,10 +256,10 @@ impl Server for PostgresBackend {
     }
 
     /// Keeps a connection unless the next one may reach a better server.
-    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, until: BootInstant) {
+    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
         connection.stream.wire().hurry = CancelToken::default();
-        if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(until) {
-            self.client.idle.keep(connection);
+        if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(cx.end()) {
+            self.client.keep(cx, connection);
         }
     }
 }

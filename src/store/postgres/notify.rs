@@ -17,6 +17,7 @@ use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use super::{PostgresBackend, Version};
 use crate::model::{Holder, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::engine::notify::{self, LOOK, WATCHERS};
 use crate::store::engine::{Server as _, Write};
 use crate::store::sql::table::Table;
@@ -217,7 +218,7 @@ impl PostgresBackend {
         connection: &mut Connection,
         until: BootInstant,
     ) -> Result<Option<Connection>, RequestError> {
-        let mut other = self.client.idle.take(None, 0).map_or_else(|| self.connect(until), Ok)?;
+        let mut other = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let mine = backend_pid(&connection.execute(&[plain(BACKEND_PID)], until)?);
         let others = other.execute(&[plain(BACKEND_PID)], until).map_err(|failure| failure.at_server(&other.server))?;
         let mine_again = backend_pid(&connection.execute(&[plain(BACKEND_PID)], until)?);

@@ -42,7 +42,7 @@ impl Overflow for PostgresBackend {
 
     fn add_entry(&self, write: &Write<'_, Version>) -> Result<bool, RequestError> {
         let statements = [plain(BEGIN)].into_iter().chain(self.overflow_statements(write)).chain([plain("COMMIT")]);
-        self.execute(&statements.collect::<Vec<_>>(), write.call.until).map(|_| true)
+        self.execute(&statements.collect::<Vec<_>>(), write.call.cx).map(|_| true)
     }
 
     fn find_entry(

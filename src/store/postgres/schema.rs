@@ -13,7 +13,7 @@
 
 use super::error::in_other_schema;
 use crate::model::WAITER_TTL;
-use crate::store::Reach;
+use crate::store::Scope;
 use crate::store::engine::notify::WATCHERS;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::sql::rows::{READ_BATCH, is_listed};
@@ -165,8 +165,8 @@ impl Statements {
 }
 
 /// Returns the statement that reads the page of rows after a key, and for each whether the list needs it.
-pub(super) fn list(table: &Table, reach: Reach) -> String {
-    let (records, is_listed) = (table.records(), is_listed(reach, "record::text"));
+pub(super) fn list(table: &Table, scope: Scope) -> String {
+    let (records, is_listed) = (table.records(), is_listed(scope, "record::text"));
     format!("SELECT key, {is_listed} FROM {records} WHERE key > $1 ORDER BY key LIMIT {READ_BATCH}")
 }
 

@@ -10,6 +10,7 @@ use super::schema::{self, BEGIN, CREATION_LOCK};
 use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
 use crate::codes::log_warn;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::api::error::shown;
 use crate::store::engine::Server as _;
 
@@ -151,7 +152,7 @@ impl PostgresBackend {
 
     /// Creates the tables if they do not exist.
     pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
-        match self.with_connection(until, |connection| self.create_on(connection, until)) {
+        match self.with_connection(Cx::until(until), |connection, until| self.create_on(connection, until)) {
             // insufficient_privilege
             Err(failure) if failure.code() == "42501" => {
                 let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };

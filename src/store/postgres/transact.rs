@@ -18,8 +18,7 @@ use super::{PostgresBackend, Version, encoding};
 use crate::codes::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::os::send_time;
-use crate::store::engine::{Admission, Begun, Call, Delay, Remote as _, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;
 use crate::store::net::into_text;
 
@@ -80,7 +79,7 @@ impl Transactions for PostgresBackend {
                 let (record, now) = (write.after, write.before.now);
                 lock(&self.unconfirmed).push(UnconfirmedCommit { connection, level, record, now });
             }
-            _ => self.put_back(connection, Some(failure), write.call.until),
+            _ => self.put_back(connection, Some(failure), write.call.cx),
         }
     }
 
@@ -110,7 +109,7 @@ impl Transactions for PostgresBackend {
         // An error of the commit does not tell whether the record was changed.
         let is_waiting = failure.is_locked_out() && matches!(failure, RequestError::Unchanged(_));
         let others_use_row =
-            || self.execute(&[self.last_transactions(key)], call.until).is_ok_and(|found| self.note_row(key, &found));
+            || self.execute(&[self.last_transactions(key)], call.cx).is_ok_and(|found| self.note_row(key, &found));
         Err(if is_waiting && others_use_row() { RequestError::Contended.unchanged() } else { failure })
     }
 
@@ -140,8 +139,9 @@ impl PostgresBackend {
         queues: bool,
         patience: Duration,
     ) -> Result<Begun<Self>, RequestError> {
-        let (connection, snapshot) = self.take_connection(None, call.until, |connection| {
-            send_time::note();
+        let mut sent = None;
+        let (connection, snapshot) = self.take_connection(None, call.cx, |connection, _| {
+            sent.get_or_insert_with(BootInstant::now);
             let name = call.key.as_str().to_owned();
             // The server must report a row that stays locked before the time of the operation is over, also after two waits.
             let limit = call.until.left() * 9 / if queues { 20 } else { 10 };
@@ -172,7 +172,7 @@ impl PostgresBackend {
             let cells = [row.value(0), clock.value(0), clock.value(1)].map(|cell| cell.map(str::to_owned));
             self.parse_row(call.key, &cells.into(), None)
         })?;
-        Ok(Begun::Read(connection, snapshot))
+        Ok(Begun::Read { connection, snapshot, sent })
     }
 
     /// Returns the number of a key's [`NEWCOMER_LOCK`]. If two keys have the same, their newcomers only wait for each other.

@@ -12,10 +12,10 @@ use super::error::RequestError;
 use super::wire::connection::{Connection, with};
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::sql::rows::overflow_name;
 use crate::store::sql::versions::{OBSERVER_POLL, ObservedRows, REPLY_TIMEOUT};
-use crate::store::{Changed, Observer, StoreError};
+use crate::store::{Changed, Cx, Observer, StoreError};
 
 /// How often to compare the versions of the rows if notifications arrive. This also shows whether the server answers.
 const COMPARISON: Duration = Duration::from_secs(1);
@@ -35,8 +35,9 @@ pub(super) struct Listener {
 impl Listener {
     pub(super) fn new(backend: &PostgresBackend, key: Option<&Key>) -> Result<Self, RequestError> {
         let (channel, until) = (&*backend.channels.changes, backend.until());
-        let (connection, ()) =
-            backend.take_connection(Some(channel), until, |connection| backend.listen(connection, channel, until))?;
+        let (connection, ()) = backend.take_connection(Some(channel), Cx::until(until), |connection, until| {
+            backend.listen(connection, channel, until)
+        })?;
         let mut listener = Self {
             connection,
             polls: backend.must_poll(),

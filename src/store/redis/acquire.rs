@@ -7,7 +7,7 @@ use super::error::RequestError;
 use super::reply::{AcquireReply, Reply, ScriptReply};
 use super::wait::QueuePosition;
 use super::{RedisStore, lock};
-use crate::model::{AcquireRequest, AcquireResult, Key, WaitMode};
+use crate::model::{AcquireRequest, AcquireResult, Decision, Key, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::store::StoreError;
 
@@ -28,14 +28,13 @@ impl RedisStore {
         self.run_script_for(Some(request.level), self.address.replicas, key, "acquire", &[&args], within)
     }
 
-    /// Requests a key from a server that is no voter. `conclude` gets the result with the reply that has given it.
-    pub(super) fn request_alone<T>(
+    /// Requests a key from a server that is no voter.
+    pub(super) fn request_alone(
         &self,
         key: &Key,
         request: &AcquireRequest,
         within: Duration,
-        conclude: impl Fn(&Reply, AcquireResult) -> Result<T, RequestError>,
-    ) -> Result<T, StoreError> {
+    ) -> Result<Decision, StoreError> {
         let waits = request.wait_mode != WaitMode::None && self.router.has_failover();
         let (sent, limit) = (BootInstant::now(), *lock(&self.waiter_timeout));
         let reply = self.request_key(key, request, if waits { within.min(limit) } else { within });
@@ -45,7 +44,7 @@ impl RedisStore {
             Err(failure) if failure.is_timeout() => within.min(limit).max(WAITER_TIMEOUT) * 3 / 2,
             Err(_) => limit,
         };
-        let read = |reply: &Reply| conclude(reply, self.record_answer(request, reply.acquire_result()?, heard));
+        let read = |reply: &Reply| reply.explain(self.record_answer(request, reply.acquire_result()?, heard));
         reply.and_then(|reply| reply.read(read)).map_err(|failure| self.store_error(failure))
     }
 

@@ -14,7 +14,6 @@ use super::record::{self, JOB_FIELDS};
 use super::reply::Reply;
 use crate::model::{JobNote, Key, Record, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::os::time_limit;
 
 impl RedisStore {
     /// Applies a note, and returns whether it had an effect.
@@ -38,7 +37,7 @@ impl RedisStore {
         within: Duration,
         rule: impl Fn(&mut Record, Timestamp) -> bool,
     ) -> Result<bool, RequestError> {
-        let until = BootInstant::now().after(time_limit::shorten(within));
+        let until = BootInstant::now().after(within);
         loop {
             let read = self.run_script_for(None, 0, key, "look", &["record"], until.left());
             let read = read.map_err(RequestError::unchanged)?;

@@ -14,8 +14,7 @@ use super::reply::{self, Reply};
 use super::request::Request;
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::os::time_limit;
-use crate::store::{ErrorKind, Inspected, Listing, Scope, Store as _, StoreError};
+use crate::store::{Cx, ErrorKind, Inspected, Page, Scope, StoreError};
 
 /// The maximum number of records in one request.
 const RECORDS_PER_REQUEST: usize = 100;
@@ -30,24 +29,23 @@ impl RedisStore {
     /// Reads the records of keys.
     ///
     /// If a node of a cluster does not answer, only the records of that node are errors.
-    pub(super) fn inspect_keys(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+    pub(super) fn inspect_keys(&self, cx: Cx, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        self.check_role(cx)?;
         let mut inspected = Vec::with_capacity(keys.len());
         for batch in keys.chunks(RECORDS_PER_REQUEST) {
-            inspected.extend(self.inspect_batch(batch)?);
+            inspected.extend(self.inspect_batch(cx, batch)?);
         }
         Ok(inspected)
     }
 
-    fn inspect_batch(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+    fn inspect_batch(&self, cx: Cx, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         let requests: Vec<Request> = keys.iter().map(|key| self.script_request("EVALSHA", key, "look", &[])).collect();
         let mut inspected: Vec<Option<Inspected>> = keys.iter().map(|_| None).collect();
-        for (indexes, answers) in
-            self.router.ask_all(&requests, BootInstant::now().after(time_limit::shorten(self.timeout)))
-        {
+        for (indexes, answers) in self.router.ask_all(&requests, BootInstant::now().after(self.time_left(cx))) {
             match answers {
                 Ok((replies, server)) => {
                     for (index, reply) in indexes.into_iter().zip(replies) {
-                        inspected[index] = Some(self.read_answer(&server, &keys[index], reply)?);
+                        inspected[index] = Some(self.read_answer(cx, &server, &keys[index], reply)?);
                     }
                 }
                 Err(failure) => {
@@ -64,29 +62,29 @@ impl RedisStore {
         let all = inspected
             .into_iter()
             .zip(keys)
-            .map(|(inspected, key)| inspected.map_or_else(|| of_one_key(self.inspect(key)), Ok));
+            .map(|(inspected, key)| inspected.map_or_else(|| of_one_key(self.inspect(cx, key)), Ok));
         all.collect()
     }
 
-    fn read_answer(&self, server: &Endpoint, key: &Key, reply: Value) -> Result<Inspected, StoreError> {
+    fn read_answer(&self, cx: Cx, server: &Endpoint, key: &Key, reply: Value) -> Result<Inspected, StoreError> {
         // The server was restarted, or has never seen the script.
         if matches!(&reply, Value::ServerError(error) if error.code() == "NOSCRIPT") {
-            return of_one_key(self.inspect(key));
+            return of_one_key(self.inspect(cx, key));
         }
         let record = Reply::read(reply).and_then(|reply| reply.record(key)).map(|record| self.current(record));
         of_one_key(record.map_err(|failure| self.store_error(failure.at_server(server))))
     }
 
     /// Returns the keys in the indexes of all slots.
-    pub(super) fn list_keys(&self, scope: Scope) -> Result<Listing, StoreError> {
+    pub(super) fn list_keys(&self, scope: Scope) -> Result<Page, StoreError> {
         let until = BootInstant::now().after(self.timeout);
         let slots = self.router.slots(until).map_err(|failure| self.store_error(failure))?;
-        let mut listing = Listing::default();
+        let mut page = Page::only(scope);
         if self.router.cluster().is_none() {
             let clock = (scope == Scope::Live).then(|| self.slot_clock(0, until)).transpose();
             let since = clock.map_err(|failure| self.store_error(failure))?.map(|clock| self.live_since(clock));
-            self.read_indexes(None, &self.indexes(&[0]), since, until, &mut listing);
-            listing.unseen.pop().map_or(Ok(()), Err)?;
+            self.read_indexes(None, &self.indexes(&[0]), since, until, &mut page);
+            page.unseen.pop().map_or(Ok(()), Err)?;
         }
         let mut by_owner: BTreeMap<&Endpoint, Vec<u16>> = BTreeMap::new();
         for Range { from, to, owner, .. } in &slots {
@@ -96,17 +94,16 @@ impl RedisStore {
         let listings =
             fan_out(&by_owner, |(owner, slots)| self.list_slots(owner, slots, scope, until)).map_err(RequestError::Io);
         for part in listings.map_err(|failure| self.store_error(failure))? {
-            listing.keys.extend(part.keys);
-            part.unseen.into_iter().for_each(|error| listing.miss(error));
+            page.merge(part);
         }
-        listing.keys.sort_unstable();
-        listing.keys.dedup();
-        Ok(listing)
+        page.keys.sort_unstable();
+        page.keys.dedup();
+        Ok(page)
     }
 
     /// Returns the keys in the slots that `owner` is expected to have.
-    fn list_slots(&self, owner: &Endpoint, slots: &[u16], scope: Scope, until: BootInstant) -> Listing {
-        let mut listing = Listing::default();
+    fn list_slots(&self, owner: &Endpoint, slots: &[u16], scope: Scope, until: BootInstant) -> Page {
+        let mut page = Page::only(scope);
         let clock = (scope == Scope::Live)
             .then(|| self.server_clock(slots[0], owner, BootInstant::now().after(until.left() / 2)));
         // If another node has taken over, use its clock. Otherwise report the error of this node.
@@ -119,12 +116,12 @@ impl RedisStore {
             Ok(clock) => {
                 let since = clock.map(|clock| self.live_since(clock));
                 for batch in self.indexes(slots).chunks(INDEXES_PER_REQUEST) {
-                    self.read_indexes(Some(owner), batch, since, until, &mut listing);
+                    self.read_indexes(Some(owner), batch, since, until, &mut page);
                 }
             }
-            Err(failure) => listing.miss(self.store_error(failure)),
+            Err(failure) => page.miss(self.store_error(failure)),
         }
-        listing
+        page
     }
 
     /// Returns the slots and names of both indexes of each slot.
@@ -146,7 +143,7 @@ impl RedisStore {
         indexes: &[(u16, String)],
         since: Option<u64>,
         until: BootInstant,
-        listing: &mut Listing,
+        page: &mut Page,
     ) {
         let request = |(slot, index): &(u16, String)| {
             let command = match since {
@@ -167,8 +164,8 @@ impl RedisStore {
                 keys.map_err(|failure| failure.at_server(&server))
             });
             match found {
-                Ok(keys) => listing.keys.extend(keys.into_iter().flatten()),
-                Err(failure) => listing.miss(self.store_error(failure)),
+                Ok(keys) => page.keys.extend(keys.into_iter().flatten()),
+                Err(failure) => page.miss(self.store_error(failure)),
             }
         }
     }

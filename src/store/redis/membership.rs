@@ -11,7 +11,7 @@ use super::reply::{self, Reply};
 use super::{Address, RedisStore};
 use crate::model::{Fence, Key, LAYOUT, LeaseId, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply, StoreError};
+use crate::store::{Cx, KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply, StoreError};
 
 /// The script with the steps that change a ring's node list.
 const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
@@ -93,7 +93,7 @@ impl RedisStore {
             let [fields, events] = if fields.iter().step_by(2).any(is_hold) {
                 // No operation has run since the lease ended. Renewing an unknown lease removes the ended one and
                 // changes nothing else.
-                self.run_script(key, "renew", &[&LeaseId::new([0; 16]).secret(), "0"], self.timeout)?;
+                self.run_script(Cx::default(), key, "renew", &[&LeaseId::new([0; 16]).secret(), "0"])?;
                 self.read_fields_and_events(std::slice::from_ref(key))?.pop().ok_or(RequestError::Protocol)?
             } else {
                 [fields, events]
@@ -186,7 +186,7 @@ fn step_reply(reply: Value) -> Result<StepReply, RequestError> {
 
 impl Node for RedisStore {
     fn name(&self) -> &str {
-        self.member.as_ref().map_or(&self.identity, |member| &member.name)
+        self.member.as_ref().map_or(&self.info.identity, |member| &member.name)
     }
 
     fn step(&self, step: Step) -> Result<StepReply, StoreError> {

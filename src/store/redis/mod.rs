@@ -61,21 +61,17 @@ use script::{LOCK_SCRIPT, LOCK_SCRIPT_SHA1};
 use wait::QueuePosition;
 
 use super::{
-    Capabilities, Connections, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl, WaitFor, examination,
-    lock,
+    Admin, Capabilities, Connections, Cx, Edit, Edited, Inspected, Observer, Page, Query, Renewal, Scope, SetupOutcome,
+    Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
 };
-use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
-    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
-};
+use crate::model::{AcquireRequest, CommandExit, Decision, Key, LevelId, Record, Released, Timestamp, Unlocked};
 use crate::os::clock::BootInstant;
-use crate::os::time_limit;
 use crate::store::diagnosis::Diagnosis;
 
 /// A store in Redis.
 pub struct RedisStore {
     address: Address,
-    identity: String,
+    info: StoreInfo,
     router: Router,
     /// The server's identity in a ring, if it belongs to one.
     member: Option<RingMember>,
@@ -102,7 +98,11 @@ impl RedisStore {
     #[must_use]
     pub fn new(address: &Address, timeout: Duration) -> Self {
         Self {
-            identity: address.identity(),
+            info: StoreInfo {
+                identity: address.identity(),
+                name: address.to_string(),
+                capabilities: Capabilities::OF_SERVER,
+            },
             address: address.clone(),
             router: Router::new(address),
             member: None,
@@ -153,9 +153,14 @@ impl RedisStore {
         Request { slot, command: command(&parts), record_only: record_only.then(|| command(&parts[..1])) }
     }
 
+    /// Returns how long a request in this context may take.
+    fn time_left(&self, cx: Cx) -> Duration {
+        cx.or_timeout(self.timeout).time_left()
+    }
+
     /// Runs an operation of the lock script on a key.
-    fn run_script(&self, key: &Key, op: &str, args: &[&str], within: Duration) -> Result<ScriptReply, RequestError> {
-        self.run_script_for(None, 0, key, op, args, time_limit::shorten(within))
+    fn run_script(&self, cx: Cx, key: &Key, op: &str, args: &[&str]) -> Result<ScriptReply, RequestError> {
+        self.run_script_for(None, 0, key, op, args, self.time_left(cx))
     }
 
     /// Runs an operation like [`Self::run_script`], with the options of a lease.
@@ -204,6 +209,53 @@ impl RedisStore {
         if let Some(clock) = clock {
             *lock(&self.last_clock) = Some((clock, BootInstant::now()));
         }
+    }
+
+    /// Reads the record of a key.
+    fn inspect(&self, cx: Cx, key: &Key) -> Inspected {
+        self.check_role(cx)?;
+        let reply = self.run_script(cx, key, "look", &[]);
+        let record = reply.and_then(|reply| reply.read(|reply| reply.record(key)));
+        Ok(self.current(record.map_err(|failure| self.store_error(failure))?))
+    }
+
+    /// Translates an edit into an operation of the lock script.
+    fn send_edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, RequestError> {
+        let run = |key: &Key, op, args: &[&str]| self.run_script(cx, key, op, args);
+        Ok(match edit {
+            Edit::Revoke { leases, force, by } => {
+                let mut args = vec![if *force { "1" } else { "0" }.to_owned(), json!(by).to_string()];
+                args.extend(leases.iter().map(|lease| lease.secret()));
+                let args: Vec<&str> = args.iter().map(String::as_str).collect();
+                let unlock = |_, key| run(key, "unlock", &args)?.read(Reply::unlocked);
+                // The key itself comes last, so that the caller finds it again after a failure.
+                self.with_copies(key).iter().rev().try_fold(Unlocked::default(), unlock)?.into()
+            }
+            Edit::RemoveWaiter { waiter, by } => {
+                run(key, "remove", &[&waiter.secret(), &json!(by).to_string()])?.is("removed")?.into()
+            }
+            Edit::Pause { pause, instead_of } => {
+                let args = arguments::pause(pause, *instead_of);
+                for copy in self.with_copies(key) {
+                    run(&copy, "pause", &[&args])?;
+                }
+                Edited::default()
+            }
+            Edit::NoteRefusal(refused) => {
+                let info = json!(refused.info).to_string();
+                let by = refused.by.as_ref().map_or_else(String::new, |by| json!(by).to_string());
+                run(key, "refuse", &[&refused.reason, &refused.info.host, &info, &by])?;
+                Edited::default()
+            }
+            Edit::SetSchedule(schedule) => {
+                run(key, "schedule", &[&json!(schedule).to_string()])?;
+                Edited::default()
+            }
+            Edit::NoteJob(note) => self.apply_note(key, note, self.time_left(cx))?.into(),
+            Edit::Forget(state) => {
+                run(key, "forget", &[&json!(state).to_string(), &arguments::job_fields()])?.is("forgotten")?.into()
+            }
+        })
     }
 
     /// Returns a record as an operation would find it now, without expired leases.
@@ -258,6 +310,18 @@ impl fmt::Debug for RedisStore {
 }
 
 impl Connections for RedisStore {
+    fn now(&self) -> Timestamp {
+        let heard = *lock(&self.last_clock);
+        // If there was no record, the server sent no clock. Then there is no age to show either.
+        heard.map_or_else(Timestamp::default, |(clock, at)| clock.after(BootInstant::now().since(at)))
+    }
+
+    fn use_credentials(&self, url: &StoreUrl) {
+        if let StoreUrl::Redis(address) = url {
+            self.router.use_credentials(address);
+        }
+    }
+
     fn reconnect(&self) {
         self.router.reconnect();
     }
@@ -272,56 +336,28 @@ impl Connections for RedisStore {
 }
 
 impl Store for RedisStore {
-    fn identity(&self) -> &str {
-        &self.identity
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn describe(&self) -> String {
-        self.address.to_string()
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        self.request_alone(key, request, self.time_left(cx))
     }
 
-    fn use_credentials(&self, url: &StoreUrl) {
-        if let StoreUrl::Redis(address) = url {
-            self.router.use_credentials(address);
-        }
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        let counts_from = BootInstant::now();
+        let args = [&*level.secret(), &micros(ttl)];
+        let reply = self.run_script_for(None, self.address.replicas, key, "renew", &args, self.time_left(cx));
+        let result = reply.and_then(|reply| reply.read(Reply::renewed)).map_err(|failure| self.store_error(failure))?;
+        Ok(Renewal { result, counts_from })
     }
 
-    fn connections(&self) -> &dyn Connections {
-        self
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO }
-    }
-
-    fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        self.request_alone(key, request, within, |_, result| Ok(result))
-    }
-
-    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
-        self.request_alone(key, request, within, Reply::explain)
-    }
-
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
-        let args = [level.secret(), micros(ttl)];
-        let args = [&*args[0], &args[1]];
-        let reply = self.run_script_for(None, self.address.replicas, key, "renew", &args, within);
-        reply.and_then(|reply| reply.read(Reply::renewed)).map_err(|failure| self.store_error(failure))
-    }
-
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        ending: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError> {
-        let pauses_seen = if ending.as_ref().is_some_and(|ending| ending.pauses_seen) { "1" } else { "" };
-        let replicas =
-            if ending.as_ref().is_some_and(CommandExit::must_be_recorded) { self.address.replicas } else { 0 };
-        let ending = ending.map_or_else(String::new, |ending| json!(ending).to_string());
-        let reply =
-            self.run_script_for(None, replicas, key, "release", &[&level.secret(), &ending, pauses_seen], within);
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        let pauses_seen = if exit.is_some_and(|exit| exit.pauses_seen) { "1" } else { "" };
+        let replicas = if exit.is_some_and(CommandExit::must_be_recorded) { self.address.replicas } else { 0 };
+        let exit = exit.map_or_else(String::new, |exit| json!(exit).to_string());
+        let args = [&*level.secret(), &exit, pauses_seen];
+        let reply = self.run_script_for(None, replicas, key, "release", &args, self.time_left(cx));
         // Do this after the release, which records the exit status. This only ends what a late request may still be
         // granted.
         self.cancel_unanswered(key, level, "release");
@@ -330,97 +366,32 @@ impl Store for RedisStore {
         reply.read(Reply::released).map_err(|failure| self.store_error(failure))
     }
 
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
-        let mut args = vec![if force { "1" } else { "0" }.to_owned(), json!(by).to_string()];
-        args.extend(leases.iter().map(|lease| lease.secret()));
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        let unlock = |key| self.run_script(key, "unlock", &args, self.timeout)?.read(Reply::unlocked);
-        // The key itself comes last, so that the caller finds it again after a failure.
-        let unlocked = self.with_copies(key).iter().rev().try_fold(Unlocked::default(), |_, key| unlock(key));
-        unlocked.map_err(|failure| self.store_error(failure))
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        self.send_edit(cx, key, edit).map_err(|failure| self.store_error(failure))
     }
 
-    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
-        let reply = self.run_script(key, "remove", &[&waiter.secret(), &json!(by).to_string()], self.timeout);
-        reply.and_then(|reply| reply.is("removed")).map_err(|failure| self.store_error(failure))
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        match query {
+            Query::Records(keys) => self.inspect_keys(cx, keys),
+            // A cluster has the list of pauses in one slot.
+            Query::Copies { key, beside } if self.router.cluster().is_some() && *key != Key::pauses() => {
+                Ok(self.read_copies(cx, key, beside)?.into_iter().map(Ok).collect())
+            }
+            Query::Record(key) | Query::Head(key) | Query::Copies { key, .. } => Ok(vec![Ok(self.inspect(cx, key)?)]),
+        }
     }
 
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
-        let args = arguments::pause(pause, instead_of);
-        let write = |key| self.run_script(key, "pause", &[&args], self.timeout).map(drop);
-        self.with_copies(key).iter().try_for_each(write).map_err(|failure| self.store_error(failure))
-    }
-
-    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
-        self.read_copies(key, beside)
-    }
-
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
-        let info = json!(run.info).to_string();
-        let by = run.by.as_ref().map_or_else(String::new, |by| json!(by).to_string());
-        let reply = self.run_script(key, "refuse", &[&run.reason, &run.info.host, &info, &by], within);
-        reply.map(drop).map_err(|failure| self.store_error(failure))
-    }
-
-    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
-        let reply = self.run_script(key, "schedule", &[&json!(schedule).to_string()], self.timeout);
-        reply.map(drop).map_err(|failure| self.store_error(failure))
-    }
-
-    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        self.apply_note(key, note, within).map_err(|failure| self.store_error(failure))
-    }
-
-    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        let reply =
-            self.run_script(key, "forget", &[&json!(state).to_string(), &arguments::job_fields()], self.timeout);
-        reply.and_then(|reply| reply.is("forgotten")).map_err(|failure| self.store_error(failure))
-    }
-
-    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
-        Ok(Duration::ZERO)
-    }
-
-    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
-        self.delete_record(key, is_unused).map_err(|failure| self.store_error(failure))
-    }
-
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.check_role()?;
-        let reply = self.run_script(key, "look", &[], self.timeout);
-        let record = reply.and_then(|reply| reply.read(|reply| reply.record(key)));
-        Ok(self.current(record.map_err(|failure| self.store_error(failure))?))
-    }
-
-    fn now(&self) -> Timestamp {
-        let heard = *lock(&self.last_clock);
-        // If there was no record, the server sent no clock. Then there is no age to show either.
-        heard.map_or_else(Timestamp::default, |(clock, at)| clock.after(BootInstant::now().since(at)))
-    }
-
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        self.check_role()?;
-        self.inspect_keys(keys)
-    }
-
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        let until = BootInstant::now().after(time_limit::shorten(self.timeout));
-        let now = self.read_clock(until).map_err(|failure| self.store_error(failure))?;
-        self.store_clock(Some(now));
-        Ok(now)
-    }
-
-    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
-        self.run_doctor(silence).map(examination::Diagnosis::of)
-    }
-
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.diagnose(silence).map_err(|failure| self.store_error(failure))
-    }
-
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
-        self.check_role()?;
+    fn list(&self, cx: Cx, scope: Scope, _: Option<&str>) -> Result<Page, StoreError> {
+        self.check_role(cx)?;
         self.list_keys(scope)
+    }
+
+    fn delete_if(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.delete_record(cx, key, is_unused).map_err(|failure| self.store_error(failure))
+    }
+
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        self.await_change(key, watch, timeout).map(drop).map_err(|failure| self.store_error(failure))
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
@@ -428,7 +399,32 @@ impl Store for RedisStore {
         Ok(Box::new(observer))
     }
 
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
-        self.wait(key, watch, timeout).map(drop).map_err(|failure| self.store_error(failure))
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError> {
+        let until = BootInstant::now().after(self.time_left(cx));
+        let now = self.read_clock(until).map_err(|failure| self.store_error(failure))?;
+        self.store_clock(Some(now));
+        Ok(now)
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+
+    fn connections(&self) -> &dyn Connections {
+        self
+    }
+}
+
+impl Admin for RedisStore {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.examine(silence).map_err(|failure| self.store_error(failure))
+    }
+
+    fn set_up(&self, _: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
+        self.clock(Cx::default()).map(|_| SetupOutcome::NotNeeded)
+    }
+
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
+        Ok(Duration::ZERO)
     }
 }

@@ -147,7 +147,7 @@ impl Reply {
     pub(super) fn explain(&self, result: AcquireResult) -> Result<Decision, RequestError> {
         let slot = match result {
             AcquireResult::Granted(_) => u32::try_from(self.number(5)?).ok().filter(|slot| *slot > 0),
-            AcquireResult::Queued(_) => return Ok(Decision::Queued(Some(self.holders(5)?))),
+            AcquireResult::Queued(place) => return Ok(Decision::Queued { place, kept: Some(self.holders(5)?) }),
             _ => None,
         };
         let superseded = |state| self.number(3).map(|number| Some(Obstacle::Superseded(number, state)));

@@ -11,7 +11,7 @@ use super::{RedisStore, arguments, lock};
 use crate::model::{AcquireRequest, Key, LevelId, Record, Released};
 use crate::os::clock::BootInstant;
 use crate::store::redis::quorum::{NodeUptime, Origin, Vote, Voter};
-use crate::store::{StoreError, WaitFor};
+use crate::store::{Cx, StoreError, WaitFor};
 
 impl Voter for RedisStore {
     fn vote(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Option<Vote>, StoreError> {
@@ -38,19 +38,19 @@ impl Voter for RedisStore {
     }
 
     fn withdraw(&self, key: &Key, level: LevelId, within: Duration) -> Result<Released, StoreError> {
-        let reply = self.run_script(key, "withdraw", &[&level.secret()], within);
+        let reply = self.run_script(Cx::within(within), key, "withdraw", &[&level.secret()]);
         self.cancel_unanswered(key, level, "withdraw");
         lock(&self.positions).remove(&level);
         reply.and_then(|reply| reply.read(Reply::released)).map_err(|failure| self.store_error(failure))
     }
 
     fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError> {
-        let reply = self.run_script(&past.key, "restore", &[&arguments::past(past)], within);
+        let reply = self.run_script(Cx::within(within), &past.key, "restore", &[&arguments::past(past)]);
         reply.map(drop).map_err(|failure| self.store_error(failure))
     }
 
     fn await_word(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<bool, StoreError> {
-        self.wait(key, watch, timeout).map_err(|failure| self.store_error(failure))
+        self.await_change(key, watch, timeout).map_err(|failure| self.store_error(failure))
     }
 
     fn hurry(&self, on: bool) {

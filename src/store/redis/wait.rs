@@ -125,7 +125,12 @@ impl RedisStore {
     }
 
     /// Waits for a change. Returns whether there was a message or another reason to ask again.
-    pub(super) fn wait(&self, key: &Key, wait_for: &WaitFor, timeout: Option<Duration>) -> Result<bool, RequestError> {
+    pub(super) fn await_change(
+        &self,
+        key: &Key,
+        wait_for: &WaitFor,
+        timeout: Option<Duration>,
+    ) -> Result<bool, RequestError> {
         let until = timeout.map(|timeout| BootInstant::now().after(timeout));
         match wait_for {
             WaitFor::Turn(level) => self.await_turn(key, *level, until).map(|()| true),

@@ -4,24 +4,18 @@
 //! of a client that still has the old ones.
 
 use std::cell::OnceCell;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
-    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
-};
+use crate::model::{AcquireRequest, CommandExit, Decision, Key, LevelId, Record, Released, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::api::error::Rejection;
-use crate::store::api::listing::{Page, Reach};
 use crate::store::diagnosis::Diagnosis;
 #[cfg(feature = "remote")]
 use crate::store::net::credentials::has_any_file_changed;
 use crate::store::{
-    Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store, StoreError,
-    StoreUrl, WaitFor, examination, lock,
+    Admin, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Rejection, Renewal, Scope,
+    SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
@@ -57,7 +51,7 @@ impl RefreshingStore {
             self.use_credentials(&url);
         }
         self.repeat_if_changed(request).inspect_err(|error| {
-            let may_be_login = matches!(error.rejection(), Some(Rejection::Access | Rejection::Unknown));
+            let may_be_login = matches!(error.rejection, Some(Rejection::Access | Rejection::Unknown));
             let is_refusal = may_be_login && self.has_answered.load(Ordering::Relaxed);
             self.was_refused.fetch_or(is_refusal, Ordering::Relaxed);
         })
@@ -79,19 +73,24 @@ impl RefreshingStore {
         }
     }
 
-    /// Like [`RefreshingStore::request`], for a request that has to end `within` a time.
-    fn request_within<T>(
+    /// Does the same as [`Self::request`]. Both tries share the timeout of the context.
+    fn request_in<T>(
         &self,
-        within: Duration,
-        request: impl Fn(&dyn Store, Duration) -> Result<T, StoreError>,
+        cx: Cx,
+        request: impl Fn(&dyn Store, Cx) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let until = BootInstant::now().after(within);
-        self.request(|store| request(store, until.left()))
+        let began = BootInstant::now();
+        self.request(|store| request(store, cx.rest_since(began)))
+    }
+
+    fn use_credentials(&self, url: &StoreUrl) {
+        self.store.connections().use_credentials(url);
+        *lock(&self.url) = url.clone();
     }
 
     /// Replaces the credentials if they may be the reason for `error`, and have changed. Returns whether it did.
     fn refresh(&self, error: &StoreError) -> bool {
-        let is_rejected = error.rejection().is_some();
+        let is_rejected = error.rejection.is_some();
         // A locked account makes a store unfit.
         let may_be_login = is_rejected || error.kind() == ErrorKind::Unfit;
         if !may_be_login || !self.has_answered.load(Ordering::Relaxed) {
@@ -123,183 +122,91 @@ const fn has_any_file_changed() -> bool {
     false
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Store for RefreshingStore {
-    fn identity(&self) -> &str {
-        self.store.identity()
+    fn info(&self) -> &StoreInfo {
+        self.store.info()
     }
 
-    fn describe(&self) -> String {
-        self.store.describe()
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        self.request_in(cx, |store, cx| store.acquire(cx, key, request))
     }
 
-    fn use_credentials(&self, url: &StoreUrl) {
-        self.store.use_credentials(url);
-        *lock(&self.url) = url.clone();
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        self.request_in(cx, |store, cx| store.renew(cx, key, level, ttl))
     }
 
-    fn capabilities(&self) -> Capabilities {
-        self.store.capabilities()
-    }
-
-    fn acquire(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        self.request_within(within, |store, within| store.acquire(key, request, within))
-    }
-
-    fn decide(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
-        self.request_within(within, |store, within| store.decide(key, request, within))
-    }
-
-    fn connections(&self) -> &dyn Connections {
-        self.store.connections()
-    }
-
-    fn has_spare_connections(&self) -> Result<bool, StoreError> {
-        self.request(|store| store.has_spare_connections())
-    }
-
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
-        self.request_within(within, |store, within| store.renew(key, level, ttl, within))
-    }
-
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        ending: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError> {
-        let until = BootInstant::now().after(within);
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
         let refusal = OnceCell::new();
-        let released = self.request(|store| {
-            store
-                .release(key, level, ending.clone(), until.left())
-                .inspect_err(|error| drop(refusal.set(error.clone())))
+        let released = self.request_in(cx, |store, cx| {
+            store.release(cx, key, level, exit).inspect_err(|error| drop(refusal.set(error.clone())))
         });
         match (released, refusal.into_inner()) {
             // The first try may have released the level. The caller has to learn that, and asks again.
             (Ok(Released::NotYours), Some(refusal)) if refusal.maybe_done => {
-                Err(StoreError { trouble: ErrorKind::Unreachable, ..refusal })
+                Err(StoreError { kind: ErrorKind::Unreachable, ..refusal })
             }
             (released, _) => released,
         }
     }
 
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
-        self.request(|store| store.revoke(key, leases, force, by))
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        self.request_in(cx, |store, cx| store.edit(cx, key, edit))
     }
 
-    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
-        self.request(|store| store.remove_waiter(key, waiter, by))
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        self.request_in(cx, |store, cx| store.read(cx, query))
     }
 
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
-        self.request(|store| store.pause(key, pause, instead_of))
+    fn list(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, StoreError> {
+        self.request_in(cx, |store, cx| store.list(cx, scope, from))
     }
 
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
-        self.request_within(within, |store, within| store.note_refusal(key, run, within))
+    fn delete_if(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.request_in(cx, |store, cx| store.delete_if(cx, key, is_unused))
     }
 
-    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
-        self.request(|store| store.set_schedule(key, schedule))
-    }
-
-    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        self.request_within(within, |store, within| store.note_job(key, note, within))
-    }
-
-    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        self.request(|store| store.forget(key, state))
-    }
-
-    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
-        self.request(|store| store.check_deletion(trial_timeout))
-    }
-
-    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
-        self.request(|store| store.delete_if(key, is_unused))
-    }
-
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.request(|store| store.inspect(key))
-    }
-
-    fn inspect_head(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.request(|store| store.inspect_head(key))
-    }
-
-    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
-        self.request(|store| store.inspect_copies(key, beside))
-    }
-
-    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.request(|store| store.inspect_pauses(key))
-    }
-
-    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
-        self.request(|store| store.inspect_all_pauses())
-    }
-
-    fn now(&self) -> Timestamp {
-        self.store.now()
-    }
-
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        self.request(|store| store.inspect_all(keys))
-    }
-
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        self.request(|store| store.ask_clock())
-    }
-
-    fn clock_grain(&self) -> Duration {
-        self.store.clock_grain()
-    }
-
-    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
-        self.run_doctor(silence).map(examination::Diagnosis::of)
-    }
-
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.request(|store| store.run_doctor(silence))
-    }
-
-    fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
-        self.request(|store| store.set_up(keep_waiting))
-    }
-
-    fn set_up_script(&self) -> Option<String> {
-        self.store.set_up_script()
-    }
-
-    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
-        self.request(|store| store.missing_setup())
-    }
-
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
-        self.request(|store| store.list(scope))
-    }
-
-    fn list_page(&self, reach: Reach, from: Option<&str>) -> Result<Page, StoreError> {
-        self.request(|store| store.list_page(reach, from))
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        let until = timeout.map(|timeout| BootInstant::now().after(timeout));
+        // A holder may still renew its lease in the session that it has.
+        self.repeat_if_changed(|store| store.wait(key, watch, until.map(BootInstant::left)))
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
         self.request(|store| store.observe(key))
     }
 
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
-        let until = timeout.map(|timeout| BootInstant::now().after(timeout));
-        // A holder may still renew its lease in the session that it has.
-        self.repeat_if_changed(|store| store.await_change(key, watch, until.map(BootInstant::left)))
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError> {
+        self.request_in(cx, |store, cx| store.clock(cx))
     }
 
-    fn close(&self) {
-        self.store.close();
+    fn admin(&self) -> &dyn Admin {
+        self
     }
 
-    fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        self.store.sign_of_life(level)
+    fn connections(&self) -> &dyn Connections {
+        self.store.connections()
+    }
+}
+
+#[deny(clippy::missing_trait_methods)]
+impl Admin for RefreshingStore {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        self.request(|store| store.admin().diagnose(silence))
+    }
+
+    fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
+        self.request(|store| store.admin().set_up(keep_waiting))
+    }
+
+    fn set_up_script(&self) -> Option<String> {
+        self.store.admin().set_up_script()
+    }
+
+    fn missing_setup(&self) -> Result<Option<String>, StoreError> {
+        self.request(|store| store.admin().missing_setup())
+    }
+
+    fn check_deletion(&self, trial_timeout: Option<Duration>) -> Result<Duration, StoreError> {
+        self.request(|store| store.admin().check_deletion(trial_timeout))
     }
 }

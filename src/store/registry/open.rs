@@ -20,7 +20,7 @@ use crate::store::S3Backend;
 use crate::store::nfs::NfsBackend;
 #[cfg(feature = "redis")]
 use crate::store::{Address, ErrorKind, Node, NodeList, Quorum, RedisStore, Ring, ServerList, Voter};
-use crate::store::{FileBackend, RecordStore, Store, StoreError, StoreUrl};
+use crate::store::{FileBackend, Store, StoreError, StoreUrl};
 
 /// The purpose for which a store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,9 +41,9 @@ pub enum OpenMode {
 pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn Store>, StoreError> {
     let may_create = mode == OpenMode::Lock;
     Ok(match url {
-        StoreUrl::File(path) => Arc::new(RecordStore::new(FileBackend::open(path, may_create)?)),
+        StoreUrl::File(path) => Arc::new(FileBackend::open(path, may_create)?),
         #[cfg(feature = "nfs")]
-        StoreUrl::Nfs(address) => Arc::new(RecordStore::new(NfsBackend::new(address, timeout))),
+        StoreUrl::Nfs(address) => Arc::new(NfsBackend::new(address, timeout)),
         #[cfg(feature = "redis")]
         StoreUrl::Redis(address) if may_create => Arc::new(RedisStore::new(address, timeout)),
         #[cfg(feature = "redis")]
@@ -53,17 +53,17 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
         #[cfg(feature = "redis")]
         StoreUrl::Quorum(servers) => Arc::new(quorum(servers, timeout)),
         #[cfg(feature = "kubernetes")]
-        StoreUrl::Kubernetes(address) => Arc::new(RecordStore::new(KubernetesBackend::new(address, timeout))),
+        StoreUrl::Kubernetes(address) => Arc::new(KubernetesBackend::new(address, timeout)),
         #[cfg(feature = "s3")]
-        StoreUrl::S3(address) => Arc::new(RecordStore::new(S3Backend::new(address, timeout))),
+        StoreUrl::S3(address) => Arc::new(S3Backend::new(address, timeout)),
         #[cfg(feature = "postgres")]
-        StoreUrl::Postgres(address) => Arc::new(RecordStore::new(PostgresBackend::new(address, may_create, timeout))),
+        StoreUrl::Postgres(address) => Arc::new(PostgresBackend::new(address, may_create, timeout)),
         #[cfg(feature = "mysql")]
-        StoreUrl::Mysql(address) => Arc::new(RecordStore::new(MysqlBackend::new(address, may_create, timeout))),
+        StoreUrl::Mysql(address) => Arc::new(MysqlBackend::new(address, may_create, timeout)),
         #[cfg(feature = "nats")]
-        StoreUrl::Nats(address) => Arc::new(RecordStore::new(NatsBackend::new(address, may_create, timeout))),
+        StoreUrl::Nats(address) => Arc::new(NatsBackend::new(address, may_create, timeout)),
         #[cfg(feature = "etcd")]
-        StoreUrl::Etcd(address) => Arc::new(RecordStore::new(EtcdBackend::new(address, timeout))),
+        StoreUrl::Etcd(address) => Arc::new(EtcdBackend::new(address, timeout)),
     })
 }
 
@@ -71,8 +71,8 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
 ///
 /// # Errors
 /// [`StoreError`] if the directory cannot be created or is not safe to use.
-pub fn open_guards(directory: &Path) -> Result<Arc<RecordStore<FileBackend>>, StoreError> {
-    Ok(Arc::new(RecordStore::new(FileBackend::guards(directory)?)))
+pub fn open_guards(directory: &Path) -> Result<Arc<FileBackend>, StoreError> {
+    Ok(Arc::new(FileBackend::guards(directory)?))
 }
 
 #[cfg(feature = "redis")]

@@ -9,7 +9,7 @@ use super::conditions::WRONG_ETAG;
 use super::error::{Reported, RequestError};
 use super::request::Condition;
 use crate::store::StoreError;
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::retry::retry;
 use crate::store::{Connections as _, ErrorKind};
 
@@ -83,8 +83,7 @@ impl Trial<'_> {
 
     fn try_once(&self, step: Step) -> Result<Option<String>, StoreError> {
         let Self { backend, name, .. } = self;
-        let until = backend.until();
-        let etag = backend.with_connection(until, |connection| {
+        let etag = backend.with_connection(backend.context(), |connection, until| {
             let sent = match step {
                 Step::Put(condition) => backend.put(connection, name, b"{}", condition, until).map(drop),
                 Step::Delete(etag) => backend.delete(connection, name, etag, until).map(drop),

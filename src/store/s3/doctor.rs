@@ -10,8 +10,9 @@ use super::request::Condition;
 use crate::codes::FindingId;
 use crate::os::clock::{self, BootInstant};
 use crate::os::signal;
+use crate::store::Cx;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::engine::{Remote as _, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
 use crate::store::net::http::{Connection, PROXY_REMEDY};
 
 /// The object that the clients of the race write.
@@ -44,9 +45,9 @@ impl S3Backend {
         diagnosis.know("credentials_from", &source.from);
         self.list("checks")?;
         let mut trial = WriteTrial::default();
-        while let Err(failure) =
-            self.with_connection(until, |connection| self.verify_conditions(connection, &mut trial, until))
-        {
+        while let Err(failure) = self.with_connection(Cx::until(until), |connection, until| {
+            self.verify_conditions(connection, &mut trial, until)
+        }) {
             if !failure.is_throttling() || until.left() < THROTTLED * 2 {
                 return Err(failure);
             }
@@ -66,7 +67,9 @@ impl S3Backend {
                  server",
             );
         }
-        diagnosis.findings.extend(self.with_connection(self.until(), |connection| self.compare_clocks(connection))?);
+        diagnosis
+            .findings
+            .extend(self.with_connection(self.context(), |connection, _| self.compare_clocks(connection))?);
         if address.server.base.starts_with("http:") && address.server.address().is_some_and(|it| !it.is_local()) {
             diagnosis.findings.push(Finding::not_encrypted("use an endpoint with 'https://'"));
         }
@@ -96,7 +99,7 @@ impl S3Backend {
     /// Fails if no round has a winner, since that shows nothing.
     fn race(&self) -> Result<bool, RequestError> {
         let end = BootInstant::now().after(ROUNDS.1);
-        let mut connections = (0..RACERS).map(|_| self.connect(end)).collect::<Result<Vec<_>, _>>()?;
+        let mut connections = (0..RACERS).map(|_| self.connect(Cx::until(end))).collect::<Result<Vec<_>, _>>()?;
         let (mut refused, mut result) = (None, Err(RequestError::Contended));
         for _ in (0..ROUNDS.0).take_while(|_| !end.left().is_zero()) {
             let etag = self.get(&mut connections[0], RACE, self.until())?.0.map(|object| object.etag);

@@ -39,10 +39,13 @@ pub use self::url::Address as S3Address;
 use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::{Client, Remote, Server as _};
+use crate::store::engine::{Backend, Client, Server as _, use_engine};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
 use crate::store::net::tls::{self, Tls};
-use crate::store::{Observer, Page, Reach, StoreError, StoreUrl};
+use crate::store::{Cx, Observer, Page, Scope, StoreError, StoreUrl};
+
+/// The shortest lease. A renewal takes two requests, and the first grant of a day several more.
+const MIN_TTL: Duration = Duration::from_secs(2);
 
 /// The records in a bucket.
 pub struct S3Backend {
@@ -69,7 +72,7 @@ impl S3Backend {
             WARNED.call_once(|| log_warn!(Config, "{why}; dlock takes no settings from the files of the AWS CLI"));
         }
         Self {
-            client: Client::new(address.identity(), address.to_string(), false, timeout),
+            client: Client::new(address.identity(), address.to_string(), false, timeout).with_least_ttl(MIN_TTL),
             credentials: Credentials::new(Arc::clone(&security), &address.server.region, address.creds.clone()),
             address: address.clone(),
             security,
@@ -89,13 +92,12 @@ impl S3Backend {
     }
 }
 
-impl Remote for S3Backend {
+impl Backend for S3Backend {
     type Reported = Reported;
     type Connection = Connection;
     type Version = Version;
 
-    /// A renewal takes two requests, and the first grant of a day several more.
-    const LEAST_TTL: Duration = Duration::from_secs(2);
+    use_engine!();
 
     const READ_BATCH: usize = 1;
 
@@ -117,9 +119,9 @@ impl Remote for S3Backend {
         true
     }
 
-    fn list_page(&self, _: Reach, from: Option<&str>) -> Result<Page, RequestError> {
+    fn list_page(&self, cx: Cx, _: Scope, from: Option<&str>) -> Result<Page, RequestError> {
         let mut etags = BTreeMap::new();
-        let next = self.extend_list(&mut etags, KEYS, from)?;
+        let next = self.extend_list(cx, &mut etags, KEYS, from)?;
         Ok(Page::new(etags.keys().filter_map(|name| url::key_of(name)).collect(), next))
     }
 
@@ -127,17 +129,16 @@ impl Remote for S3Backend {
         deletion::verify(self, timeout)
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        let until = self.until();
-        let (_, time) = self.with_connection(until, |connection| self.ask_time(connection, until))?;
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        let (_, time) = self.with_connection(cx, |connection, until| self.ask_time(connection, until))?;
         Ok(self.client.clock.note_coarse(time))
     }
 
-    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         self.examine_server()
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         let own = Self::new(&self.address, self.until().left());
         Ok(Box::new(watch::Watch::new(Self { credentials: Arc::clone(&self.credentials), ..own }, key.cloned())?))
     }

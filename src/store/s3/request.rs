@@ -20,7 +20,8 @@ use super::url::PLAIN;
 use super::xml;
 use crate::model::Timestamp;
 use crate::os::clock::BootInstant;
-use crate::store::engine::{CoarseTime, Remote as _, Server as _};
+use crate::store::Cx;
+use crate::store::engine::{Backend as _, CoarseTime, Server as _};
 use crate::store::net::http::{Connection, Method, Request, Response};
 use crate::store::net::start_as_text;
 
@@ -143,9 +144,9 @@ impl S3Backend {
     /// Returns the names of the objects in a folder of the store, without the folder, and their `ETag`s.
     pub(super) fn list(&self, folder: &str) -> Result<BTreeMap<String, String>, RequestError> {
         let mut etags = BTreeMap::new();
-        let mut next = self.extend_list(&mut etags, folder, None)?;
+        let mut next = self.extend_list(self.context(), &mut etags, folder, None)?;
         while let Some(token) = next {
-            next = self.extend_list(&mut etags, folder, Some(&token))?;
+            next = self.extend_list(self.context(), &mut etags, folder, Some(&token))?;
         }
         Ok(etags)
     }
@@ -153,14 +154,16 @@ impl S3Backend {
     /// Adds the first page of such a list to `etags`, or the one with this `token`. Returns the token of the next one.
     pub(super) fn extend_list(
         &self,
+        cx: Cx,
         etags: &mut BTreeMap<String, String>,
         folder: &str,
         token: Option<&str>,
     ) -> Result<Option<String>, RequestError> {
-        let (prefix, until) = (format!("{}/{folder}/", self.address.path), self.until());
+        let prefix = format!("{}/{folder}/", self.address.path);
         let from = token.map(|token| format!("continuation-token={}&", utf8_percent_encode(token, PLAIN)));
         let from = from.unwrap_or_default();
-        let response = self.with_connection(until, |connection| self.request_list(connection, folder, &from, until))?;
+        let response =
+            self.with_connection(cx, |connection, until| self.request_list(connection, folder, &from, until))?;
         if let Some(time) = response.date() {
             self.client.clock.note_coarse(time);
         }

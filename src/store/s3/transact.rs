@@ -12,6 +12,7 @@ use super::request::{Condition, Stamp};
 use super::url::object_of;
 use crate::model::{Key, Record, RecordError, Timestamp};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::api::error::no_record;
 use crate::store::engine::{
     Backoff, Call, Overflow, Read, RecentWrites, Server, Snapshot, Swapped, Transactions, Write,
@@ -46,7 +47,7 @@ struct Stored<R> {
 }
 
 impl Server for S3Backend {
-    fn connect(&self, _: BootInstant) -> Result<Connection, RequestError> {
+    fn connect(&self, _: Cx) -> Result<Connection, RequestError> {
         let unknown = |why: &str| RequestError::Config(why.into()).unchanged();
         if let Some(why) = &self.address.problem {
             return Err(unknown(why));
@@ -72,6 +73,7 @@ impl Server for S3Backend {
 
     fn read_many(
         &self,
+        _: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,

@@ -9,7 +9,7 @@ use super::transact::KEYS;
 use super::url::key_of;
 use crate::model::{Key, Record};
 use crate::os::clock::{self, BootInstant};
-use crate::store::engine::Remote as _;
+use crate::store::engine::Backend as _;
 use crate::store::{Changed, Observer, StoreError};
 
 /// The time between two looks.

@@ -6,7 +6,7 @@ use crate::model::{Key, LAYOUT, Record, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::engine::Entry;
 use crate::store::net::error::RequestError;
-use crate::store::{Page, Reach};
+use crate::store::{Page, Scope};
 
 /// A row of a result. A cell is `None` for NULL.
 pub(in crate::store) type Row = Vec<Option<String>>;
@@ -60,12 +60,12 @@ pub(in crate::store) fn record<S>(
 ///
 /// It does not parse JSON, and a user's text in there has no bare quotation mark. A malformed record is listed, so that its
 /// reader gets an error.
-pub(in crate::store) fn is_listed(reach: Reach, record: &str) -> String {
+pub(in crate::store) fn is_listed(scope: Scope, record: &str) -> String {
     const FREE: &str = r#"%"holders":[],%"queue":[]%}"#;
-    match reach {
-        Reach::Live => format!("{record} NOT LIKE '{FREE}'"),
-        Reach::Jobs => format!(r#"({record} NOT LIKE '{{"layout":{LAYOUT},{FREE}' OR {record} LIKE '%"schedule":%')"#),
-        Reach::All => "TRUE".into(),
+    match scope {
+        Scope::Live => format!("{record} NOT LIKE '{FREE}'"),
+        Scope::Jobs => format!(r#"({record} NOT LIKE '{{"layout":{LAYOUT},{FREE}' OR {record} LIKE '%"schedule":%')"#),
+        Scope::All => "TRUE".into(),
     }
 }
 
@@ -76,7 +76,7 @@ pub(super) fn end_of_page(rows: &[Row]) -> Option<String> {
 }
 
 /// Parses a page of rows, each with a name and the result of [`is_listed`]. Warns of names that are no keys.
-pub(in crate::store) fn page(table: &Table, reach: Reach, rows: &[Row]) -> Page {
+pub(in crate::store) fn page(table: &Table, scope: Scope, rows: &[Row]) -> Page {
     let parse = |name: &str| {
         let warn = |why: &_| {
             log_warn_if_new!(ForeignEntry, "'{name}' in table '{}' is not a valid key: {why}", table.prefix());
@@ -85,5 +85,5 @@ pub(in crate::store) fn page(table: &Table, reach: Reach, rows: &[Row]) -> Page 
     };
     let listed = rows.iter().filter(|row| !matches!(cell(row, 1), Some("f" | "0")));
     let keys: Vec<Key> = listed.filter_map(|row| parse(cell(row, 0)?)).collect();
-    Page { skipped: rows.len() - keys.len(), reach, ..Page::new(keys, end_of_page(rows)) }
+    Page { skipped: rows.len() - keys.len(), scope, ..Page::new(keys, end_of_page(rows)) }
 }

@@ -31,7 +31,7 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::job::JobState;
 use crate::model::{Dismissal, Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
 use crate::output::{self, Stream, Terminal};
-use crate::store::{OpenMode, Reach, StoreError};
+use crate::store::{Cx, OpenMode, Scope, StoreError};
 
 /// How far a timeline reaches back without `--since`.
 const TIMELINE_SPAN: Duration = Duration::from_hours(24);
@@ -95,7 +95,7 @@ pub(crate) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     let mut began_at = store.now();
     if began_at == Timestamp::default() && history.timeline {
         // A store may tell its time only together with a record.
-        began_at = connect::retry(settings, &*store, || store.ask_clock())?;
+        began_at = connect::retry(settings, &*store, || store.clock(Cx::default()))?;
     }
     let is_single = matches!(&names[..], [name] if !name.is_pattern());
     let query = Query { reader, names: &names, span, began_at, grace, shows_idle_jobs, is_single };
@@ -117,7 +117,7 @@ pub(crate) fn history(history: &args::History, settings: &Settings) -> Result<Ex
 impl Query<'_> {
     /// Passes the past of each key to `keep` as its record comes. Returns the results in the order of the keys.
     fn read<T>(&self, mut keep: impl FnMut(&Past) -> Option<T>) -> Result<ReadResult<T>, StoreError> {
-        filter(self.names).fold(self.reader, Reach::All, |record| {
+        filter(self.names).fold(self.reader, Scope::All, |record| {
             if !is_key(&record, self.names) {
                 return None;
             }

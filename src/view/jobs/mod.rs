@@ -25,7 +25,7 @@ use crate::holder::host_time;
 use crate::job::{HostGroup, JobState, Standing};
 use crate::model::{Event, Key, Record, Timestamp, matches};
 use crate::output::{self, Stream, Terminal};
-use crate::store::{OpenMode, Reach, StoreError};
+use crate::store::{OpenMode, Scope, StoreError};
 
 /// A key with a schedule, or with a run that has finished or was skipped.
 struct Job<'a> {
@@ -106,7 +106,7 @@ impl Search<'_> {
             KeyFilter::Matching(if self.patterns.is_empty() { vec!["*".into()] } else { self.patterns.into() });
         let mut unmatched = self.patterns.to_vec();
         let mut groups = Vec::new();
-        let ReadResult { records: mut rows, gaps } = filter.fold(self.reader, Reach::All, |record| {
+        let ReadResult { records: mut rows, gaps } = filter.fold(self.reader, Scope::All, |record| {
             if record.key.is_of_hosts() {
                 groups.extend(host_groups::selected(&record, &filter, store.now()));
                 return None;

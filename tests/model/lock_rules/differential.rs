@@ -8,7 +8,7 @@ use dlock::model::{
     AcquireRequest, AcquireResult, CommandExit, Fence, Holder, Key, LeaseId, Level, MAX_EVENTS, OwnerInfo, Record,
     Timestamp, WAITER_TTL, WaitMode, Waiter,
 };
-use dlock::store::{RecordBackend, Store};
+use dlock::store::{Cx, Store, Transact};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{TestCaseResult, TestRunner};
@@ -16,6 +16,7 @@ use serde_json::json;
 
 use super::world::{Operation, Transition, operator};
 use super::{RequestParams, Simulation, Step, pause_step, step, terms};
+use crate::support::calls::Calls as _;
 use crate::support::{ask, property};
 
 /// A timeout that no operation of these tests reaches.
@@ -162,10 +163,11 @@ fn execute_for_job(
         SharedStep::ScheduledRun(ending) => {
             let mut request = AcquireRequest { min_hold: Duration::from_secs(1), ..one_of_the_past(2_000 + number) };
             request.info.is_scheduled = true;
-            let answer = store.acquire(&key, &request, WITHIN).expect("it answers");
+            let answer = store.request(&key, &request, WITHIN).expect("it answers");
             prop_assert_eq!(tickets.in_result(record.acquire(&now, &request)), tickets.in_result(answer));
             if let Some(ending) = ending.map(|index| index.get(&endings()).clone()) {
-                let answer = store.release(&key, request.level, ending.clone(), WITHIN).expect("it answers");
+                let answer =
+                    store.release(Cx::within(WITHIN), &key, request.level, ending.as_ref()).expect("it answers");
                 prop_assert_eq!(record.release(&now, request.level, ending), answer);
             }
         }
@@ -182,7 +184,7 @@ fn execute_for_job(
         SharedStep::GiveUp(index) => {
             let held = record.holders.iter().filter(|holder| holder.pause.is_none()).flat_map(|holder| &holder.levels);
             let level = *index.get(&held.map(|level| level.id).chain([one_of_the_past(0).level]).collect::<Vec<_>>());
-            let answer = store.release(&key, level, None, WITHIN).expect("it answers");
+            let answer = store.release(Cx::within(WITHIN), &key, level, None).expect("it answers");
             prop_assert_eq!(record.release(&now, level, None), answer);
         }
         SharedStep::Mark(name, rank) => {
@@ -214,15 +216,16 @@ fn results(store: &dyn Store, key: &Key, transition: &Transition, tickets: Ticke
     let text = |result: &dyn std::fmt::Debug| format!("{result:?}");
     match &transition.operation {
         Operation::Acquire(request, result) => {
-            let answer = store.acquire(key, request, WITHIN).expect("it answers");
+            let answer = store.request(key, request, WITHIN).expect("it answers");
             (text(&tickets.in_result(result.clone())), text(&tickets.in_result(answer)))
         }
         Operation::Renew(level, ttl, result) => {
-            (text(result), text(&store.renew(key, *level, *ttl, WITHIN).expect("it answers")))
+            (text(result), text(&store.extend(key, *level, *ttl, WITHIN).expect("it answers")))
         }
-        Operation::Release(level, result) => {
-            (text(result), text(&store.release(key, *level, Some(CommandExit::default()), WITHIN).expect("it answers")))
-        }
+        Operation::Release(level, result) => (
+            text(result),
+            text(&store.release(Cx::within(WITHIN), key, *level, Some(&CommandExit::default())).expect("it answers")),
+        ),
         Operation::Unlock(leases, force, result) => {
             (text(result), text(&store.revoke(key, leases, *force, &operator()).expect("it answers")))
         }
@@ -299,7 +302,7 @@ fn agree_on(
             set_clock(simulation.world.now);
             let (model, server) = results(store, &key, &transition, tickets);
             prop_assert_eq!(model, server, "step {}: {:?}", index, step);
-            let mut kept = store.inspect(&key).expect("it answers").unwrap_or_else(|| Record::new(key.clone()));
+            let mut kept = store.record(&key).expect("it answers").unwrap_or_else(|| Record::new(key.clone()));
             // This field tells how the store notifies a waiter. The model notifies none.
             kept.queue.iter_mut().for_each(|waiter| waiter.reads_offer = false);
             let expected = simulation.record.clone().seen(&simulation.world);
@@ -315,14 +318,14 @@ fn agree_on(
 /// Checks that a change takes effect once if the server ends its transaction because the client was stopped.
 ///
 /// `wait_for_row` waits until no transaction keeps the row of a key locked.
-pub(crate) fn changes_once_after_a_stop(backend: &impl RecordBackend, wait_for_row: &dyn Fn()) {
+pub(crate) fn changes_once_after_a_stop(backend: &impl Transact, wait_for_row: &dyn Fn()) {
     let key = Key::parse("k").expect("a key");
     let holder = one_of_the_past(1);
     backend
-        .transact(&key, Some(holder.level), None, |record, clock| record.acquire(clock, &holder))
+        .transact(&key, Some(holder.level), |record, clock| record.acquire(clock, &holder))
         .expect("the key has a row");
     let mut tries = 0;
-    let released = backend.transact(&key, None, None, |record, clock| {
+    let released = backend.transact(&key, None, |record, clock| {
         tries += 1;
         if tries == 1 {
             wait_for_row();
@@ -330,6 +333,6 @@ pub(crate) fn changes_once_after_a_stop(backend: &impl RecordBackend, wait_for_r
         record.release(clock, holder.level, None)
     });
     released.expect("it tries again");
-    let record = backend.read(&key).expect("it answers").expect("a record");
+    let record = backend.record(&key).expect("it answers").expect("a record");
     assert_eq!((tries, record.holders.len()), (2, 0));
 }

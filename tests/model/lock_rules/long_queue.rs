@@ -11,7 +11,7 @@ use dlock::model::{
     AcquireRequest, AcquireResult, Key, LevelId, LevelState, Mode, OFFER, OwnerInfo, Record, Released, Timestamp,
     WAITER_TTL, WaitMode,
 };
-use dlock::store::{RecordBackend, RecordStore, Store as _, WaitFor};
+use dlock::store::{Cx, Transact, WaitFor};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestCaseResult, TestRunner};
@@ -20,6 +20,7 @@ use super::differential::{WITHIN, without_doubt};
 use super::id;
 use super::terms::{Terms, terms};
 use super::world::{operator, pause};
+use crate::support::calls::Calls as _;
 use crate::support::{ask, property};
 
 /// The number of waiters at the start. No store keeps more than 64 in a record.
@@ -83,20 +84,20 @@ fn step_with_terms() -> impl Strategy<Value = Step> {
 
 /// The model and a store, after the same steps.
 struct Comparison<'a, B> {
-    connect: &'a dyn Fn() -> RecordStore<B>,
+    connect: &'a dyn Fn() -> B,
     set_clock: fn(&B, Option<Timestamp>),
     clients: Clients,
     /// The connection that reads the record. Shared clients use it, too.
-    observer: Arc<RecordStore<B>>,
+    observer: Arc<B>,
     /// The request and the connection of each holder and waiter.
-    present: HashMap<LevelId, (AcquireRequest, Arc<RecordStore<B>>)>,
+    present: HashMap<LevelId, (AcquireRequest, Arc<B>)>,
     model: Record,
     now: Timestamp,
     arrivals: usize,
     misses: usize,
 }
 
-impl<B: RecordBackend> Comparison<'_, B> {
+impl<B: Transact> Comparison<'_, B> {
     fn execute(&mut self, step: &Step) -> TestCaseResult {
         // The time of a request gives its place in an overflow queue.
         self.now = self.now.after(Duration::from_micros(10));
@@ -125,9 +126,9 @@ impl<B: RecordBackend> Comparison<'_, B> {
     }
 
     /// Returns the connection of a client, with the present time.
-    fn store_of(&self, level: LevelId) -> Arc<RecordStore<B>> {
+    fn store_of(&self, level: LevelId) -> Arc<B> {
         let store = &self.present[&level].1;
-        (self.set_clock)(store.backend(), Some(self.now));
+        (self.set_clock)(&store, Some(self.now));
         Arc::clone(store)
     }
 
@@ -156,7 +157,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
 
     fn acquire(&mut self, level: LevelId) -> TestCaseResult {
         let request = &self.present[&level].0;
-        let answer = self.store_of(level).acquire(&self.model.key, request, WITHIN).expect("it answers");
+        let answer = self.store_of(level).request(&self.model.key, request, WITHIN).expect("it answers");
         match (self.model.acquire(&self.now, request), answer) {
             // A waiter in the overflow queue only learns how many are in the record. Later ones with terms are there, too.
             (AcquireResult::Queued(place), AcquireResult::Queued(told)) => {
@@ -169,7 +170,8 @@ impl<B: RecordBackend> Comparison<'_, B> {
     }
 
     fn release(&mut self, level: LevelId) -> TestCaseResult {
-        let answer = self.store_of(level).release(&self.model.key, level, None, WITHIN).expect("it answers");
+        let answer =
+            self.store_of(level).release(Cx::within(WITHIN), &self.model.key, level, None).expect("it answers");
         let expected = self.model.release(&self.now, level, None);
         // The record does not know a waiter in the overflow queue.
         if (expected, answer) != (Released::Unqueued, Released::NotYours) {
@@ -180,7 +182,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
     }
 
     fn remove(&mut self, waiter: LevelId) -> TestCaseResult {
-        (self.set_clock)(self.observer.backend(), Some(self.now));
+        (self.set_clock)(&self.observer, Some(self.now));
         let is_removed = self.observer.remove_waiter(&self.model.key, waiter, &operator()).expect("it answers");
         prop_assert_eq!(self.model.remove_waiter(&self.now, waiter, &operator()), is_removed);
         self.compare()?;
@@ -191,7 +193,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
 
     fn pause(&mut self, terms: &Terms, waiter: LevelId) -> TestCaseResult {
         let (key, pause) = (self.model.key.clone(), pause(0, Duration::from_secs(60)));
-        (self.set_clock)(self.observer.backend(), Some(self.now));
+        (self.set_clock)(&self.observer, Some(self.now));
         self.observer.pause(&key, &pause, None).expect("it answers");
         self.model.pause(&self.now, &pause, None);
         self.arrive(terms)?;
@@ -212,7 +214,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
     fn wake(&mut self, waiter: LevelId) -> TestCaseResult {
         let (store, key) = (self.store_of(waiter), self.model.key.clone());
         thread::scope(|scope| {
-            scope.spawn(|| store.await_change(&key, &WaitFor::Turn(waiter), Some(WITHIN)).expect("it answers"));
+            scope.spawn(|| store.wait(&key, &WaitFor::Turn(waiter), Some(WITHIN)).expect("it answers"));
             // A waiter that is not asleep by then reads the record. The result must be the same.
             thread::sleep(Duration::from_millis(50));
             self.release_holder()
@@ -229,8 +231,8 @@ impl<B: RecordBackend> Comparison<'_, B> {
 
     /// Checks that the store shows the same holders, waiters and history as the model.
     fn compare(&self) -> TestCaseResult {
-        (self.set_clock)(self.observer.backend(), Some(self.now));
-        let kept = self.observer.inspect(&self.model.key).expect("it answers").expect("a record");
+        (self.set_clock)(&self.observer, Some(self.now));
+        let kept = self.observer.record(&self.model.key).expect("it answers").expect("a record");
         let order = |record: &Record| record.queue.iter().map(|waiter| waiter.lease.short()).collect::<Vec<_>>();
         prop_assert_eq!(order(&self.model), order(&kept));
         prop_assert_eq!(comparable(self.model.clone()), comparable(kept));
@@ -239,10 +241,7 @@ impl<B: RecordBackend> Comparison<'_, B> {
 
     /// Returns the number of waiters in the record itself.
     fn waiters_in_record(&self) -> usize {
-        self.observer
-            .backend()
-            .transact(&self.model.key, None, None, |record, _| record.queue.len())
-            .expect("it answers")
+        self.observer.transact(&self.model.key, None, |record, _| record.queue.len()).expect("it answers")
     }
 }
 
@@ -265,8 +264,8 @@ fn comparable(mut record: Record) -> impl PartialEq + std::fmt::Debug {
 ///
 /// Half of the sequences have waiters with terms, which stay in the record.
 /// `clear` deletes all data of the store before each sequence.
-pub(crate) fn agree<B: RecordBackend>(
-    connect: &dyn Fn() -> RecordStore<B>,
+pub(crate) fn agree<B: Transact>(
+    connect: &dyn Fn() -> B,
     set_clock: fn(&B, Option<Timestamp>),
     clients: Clients,
     clear: &dyn Fn(),

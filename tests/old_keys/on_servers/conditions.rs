@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use dlock::model::{Fence, Key, Record};
-use dlock::store::{self, OpenMode, RecordBackend as _, StoreUrl};
+use dlock::store::{self, Cx, OpenMode, StoreUrl, Transact as _};
 
 use super::{bucket_of, stream_info};
 use crate::old_keys::{allow_deletion, await_unused, prune, prune_args, use_key};
@@ -20,7 +20,7 @@ fn delete_with(store: &Store, meanwhile: &dyn Fn()) -> bool {
         meanwhile();
         true
     };
-    opened.delete_if(&Key::parse("k").expect("a key"), &is_unused).expect("it answers")
+    opened.delete_if(Cx::default(), &Key::parse("k").expect("a key"), &is_unused).expect("it answers")
 }
 
 #[test(ci(redis, postgres, mysql, nats, etcd, kubernetes), all(valkey, sentinel, cluster, ring, pooler, seaweedfs))]
@@ -61,7 +61,7 @@ fn a_purged_record_cannot_be_written_back_and_leaves_no_message() {
                 record.last_ticket += 1;
             }
         };
-        backend.backend().transact(&Key::parse("k").expect("a key"), None, None, change).expect("it answers");
+        backend.transact(&Key::parse("k").expect("a key"), None, change).expect("it answers");
         assert_eq!(seen[1..], [Fence::default()]);
         let left = stream_info(&store)["state"]["subjects"].take();
         assert!(left.as_object().is_none_or(|left| left.keys().all(|name| name.ends_with("clock"))), "{left}");

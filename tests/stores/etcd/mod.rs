@@ -15,7 +15,7 @@ mod restore;
 pub(super) mod servers;
 mod time;
 
-use dlock::store::{EtcdAddress, EtcdBackend, RecordStore};
+use dlock::store::{EtcdAddress, EtcdBackend};
 
 use crate::support::race::WITHIN;
 
@@ -23,7 +23,7 @@ use crate::support::race::WITHIN;
 const BOUNDED: [&str; 2] = ["-w", "60"];
 
 /// Opens an etcd store within the process of the test.
-pub(super) fn ledger(url: &str) -> RecordStore<EtcdBackend> {
+pub(super) fn ledger(url: &str) -> EtcdBackend {
     let address = EtcdAddress::parse(url, "/".as_ref()).expect("a URL");
-    RecordStore::new(EtcdBackend::new(&address, WITHIN))
+    EtcdBackend::new(&address, WITHIN)
 }

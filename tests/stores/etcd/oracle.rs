@@ -17,7 +17,7 @@ fn etcd_agrees_with_the_model(store: &Store, cases: u32) {
 
 fn etcd_agrees_at(url: &str, store: &Store, cases: u32) {
     let etcd = ledger(url);
-    agree(&etcd, &|now| etcd.backend().set_clock(Some(now)), &|| forget(store), cases);
+    agree(&etcd, &|now| etcd.set_clock(Some(now)), &|| forget(store), cases);
 }
 
 fn forget(store: &Store) {

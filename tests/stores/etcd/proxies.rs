@@ -1,10 +1,10 @@
 //! etcd behind nginx, haproxy and `etcd grpc-proxy`.
 
 use dlock::model::Key;
-use dlock::store::Store as _;
 
 use super::{BOUNDED, ledger};
 use crate::support::address::{PORT, new_host};
+use crate::support::calls::Calls as _;
 use crate::support::etcd::client::metric;
 use crate::support::etcd::front::Front;
 use crate::support::etcd::{Server, on_both, usual_etcd};
@@ -36,7 +36,7 @@ fn check_behind(start: impl FnOnce(&str) -> Front) {
     let direct = ledger(near.url());
     for number in 0..KEYS {
         let key = Key::parse(&format!("listed{number}")).expect("a key");
-        direct.acquire(&key, &ask(1, WITHIN), WITHIN).expect("the server answers");
+        direct.request(&key, &ask(1, WITHIN), WITHIN).expect("the server answers");
     }
     let all = far.run(&["status", "--all"]);
     assert_eq!(all.stdout.matches("listed").count(), KEYS, "{all:#?}");

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dlock::model::AcquireResult;
-use dlock::store::Store as _;
 use nix::sys::signal::Signal::SIGKILL;
 
 use super::{BOUNDED, ledger};
+use crate::support::calls::Calls as _;
 use crate::support::etcd::proxy::Proxy;
 use crate::support::etcd::{Cluster, Server, on_both};
 use crate::support::race::{WITHIN, ask, key};
@@ -73,12 +73,12 @@ fn a_lease_lasts_at_least_its_ttl_from_the_request_even_with_slow_replies() {
         proxy.delay(DELAY);
         let (first, second) = (ask(1, TTL), ask(2, TTL));
         let asked = Instant::now();
-        let answer = far.acquire(&key(), &first, WITHIN).expect("the server answers");
+        let answer = far.request(&key(), &first, WITHIN).expect("the server answers");
         assert!(matches!(answer, AcquireResult::Granted(_)), "{answer:?}");
         // A client that learns of the lease late must not consider it expired. No client gets the key before the lease
         // ends.
-        assert!(matches!(far.acquire(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))));
-        while !matches!(near.acquire(&key(), &second, WITHIN).expect("the server answers"), AcquireResult::Granted(_)) {
+        assert!(matches!(far.request(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))));
+        while !matches!(near.request(&key(), &second, WITHIN).expect("the server answers"), AcquireResult::Granted(_)) {
             std::thread::sleep(Duration::from_millis(20));
         }
         assert!(asked.elapsed() >= TTL, "{:?}", asked.elapsed());

@@ -66,7 +66,7 @@ fn the_lease_of_another_program_is_left_alone() {
 #[test(ci(kubernetes))]
 fn a_late_write_does_not_bring_a_deleted_lease_back() {
     use dlock::model::{Key, Record};
-    use dlock::store::{KubernetesAddress, KubernetesBackend, RecordBackend as _};
+    use dlock::store::{KubernetesAddress, KubernetesBackend, Transact as _};
 
     use crate::model::lock_rules::differential::{WITHIN, one_of_the_past};
     on_a_share(|store| {
@@ -81,7 +81,7 @@ fn a_late_write_does_not_bring_a_deleted_lease_back() {
             record.acquire(clock, &one_of_the_past(1));
         };
         KubernetesBackend::new(&address, WITHIN)
-            .transact(&Key::parse("k").expect("a key"), None, None, change)
+            .transact(&Key::parse("k").expect("a key"), None, change)
             .expect("it answers");
         assert_eq!(holders, [1, 0], "the change is applied again, to an empty record");
     });

@@ -14,7 +14,7 @@ mod settings;
 
 use std::time::{Duration, SystemTime};
 
-use dlock::store::{MysqlAddress, MysqlBackend, RecordStore};
+use dlock::store::{MysqlAddress, MysqlBackend};
 
 use crate::model::lock_rules::differential::{WITHIN, agree};
 use crate::support::Store;
@@ -57,10 +57,10 @@ fn counter(store: &Store, name: &str) -> u64 {
 /// Checks that random operations have the same results in the table as in the model of the lock.
 fn agrees_with_the_model(store: &Store, url: &str, cases: u32) {
     let address = MysqlAddress::parse(url, "/".as_ref()).expect("a URL");
-    let table = RecordStore::new(MysqlBackend::new(&address, true, WITHIN));
+    let table = MysqlBackend::new(&address, true, WITHIN);
     store.run(&["setup"]).store_id();
     let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));
-    agree(&table, &|now| table.backend().set_clock(Some(now)), &forget, cases);
+    agree(&table, &|now| table.set_clock(Some(now)), &forget, cases);
 }
 
 #[test(ci(mysql), crowd)]

@@ -13,7 +13,7 @@ mod time;
 
 use std::time::SystemTime;
 
-use dlock::store::{NatsAddress, NatsBackend, RecordStore};
+use dlock::store::{NatsAddress, NatsBackend};
 
 use crate::support::Store;
 use crate::support::race::WITHIN;
@@ -22,9 +22,9 @@ use crate::support::race::WITHIN;
 const BOUNDED: [&str; 2] = ["-w", "60"];
 
 /// Opens a NATS store within the process of the test.
-pub(crate) fn ledger(url: &str) -> RecordStore<NatsBackend> {
+pub(crate) fn ledger(url: &str) -> NatsBackend {
     let address = NatsAddress::parse(url, "/".as_ref()).expect("a URL");
-    RecordStore::new(NatsBackend::new(&address, true, WITHIN))
+    NatsBackend::new(&address, true, WITHIN)
 }
 
 /// Returns when the lease of `k` ends according to the server, or the Unix epoch if the server does not answer.

@@ -12,7 +12,7 @@ use crate::support::{Store, has, wait_for};
 fn a_bucket_agrees_with_the_model(store: &Store, cases: u32) {
     let bucket = ledger(store.url());
     store.run(&["setup"]).store_id();
-    agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &|| forget(store), cases);
+    agree(&bucket, &|now| bucket.set_clock(Some(now)), &|| forget(store), cases);
 }
 
 fn forget(store: &Store) {

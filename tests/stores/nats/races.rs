@@ -3,10 +3,11 @@
 use std::thread;
 use std::time::Duration;
 
-use dlock::store::{NatsAddress, NatsBackend, RecordBackend as _};
+use dlock::store::{NatsAddress, NatsBackend};
 use serde_json::json;
 
 use super::ledger;
+use crate::support::calls::Calls as _;
 use crate::support::nats::{Cluster, NATS_2_9, NATS_2_15, Place, Server, on_both, usual_nats};
 use crate::support::race::{WITHIN, key, race, rounds};
 use crate::support::{DLOCK, Running, Store, command, has, wait_for};
@@ -44,7 +45,7 @@ fn a_client_reads_no_message_of_a_bucket_that_an_old_server_has_lost() {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let address = NatsAddress::parse(store.url(), "/".as_ref()).expect("a URL");
     let backend = NatsBackend::new(&address, true, WITHIN);
-    let has_record = || backend.read(&key()).expect("the server answers").is_some();
+    let has_record = || backend.record(&key()).expect("the server answers").is_some();
     assert!(has_record());
     store.bucket().client().api("STREAM.DELETE.KV_dlock", &json!({}));
     assert!(!has_record());

@@ -7,11 +7,12 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, WaitMode};
-use dlock::store::{NatsAddress, NatsBackend, RecordBackend as _, Store as _};
+use dlock::store::{NatsAddress, NatsBackend, Transact as _};
 use serde_json::json;
 
 use crate::support::address::{PORT, new_host};
 use crate::support::ask::ask;
+use crate::support::calls::Calls as _;
 use crate::support::nats::{Server, on_both, usual_nats};
 use crate::support::relay::{Connections, Pair, Relay, Verdict, pump};
 use crate::support::{Store, has, wait_for};
@@ -81,7 +82,7 @@ fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
     let minute = Duration::from_secs(60);
     let backend = NatsBackend::new(&NatsAddress::parse(store.url(), "/".as_ref()).expect("a URL"), true, minute);
     let request = AcquireRequest { wait_mode: WaitMode::SignOfLife(minute), ..ask(LeaseId::new([7; 16]), minute) };
-    let result = backend.transact(&Key::parse("k").expect("a key"), Some(request.level), None, |record, clock| {
+    let result = backend.transact(&Key::parse("k").expect("a key"), Some(request.level), |record, clock| {
         // The holder leaves between the read and the write.
         if let Some(holder) = holder.take() {
             holder.finish().is(0, "", "");
@@ -127,13 +128,13 @@ fn an_account_that_has_lost_jetstream_may_get_it_back() {
         let url = server.url().replace("//", "//a:a@");
         Store::new().at_url(&url).run(&["run", "k", "--", "true"]).is(0, "", "");
         let (store, key) = (super::ledger(&url), Key::parse("k").expect("a key"));
-        store.inspect(&key).expect("it answers");
+        store.record(&key).expect("it answers");
         server.reconfigure("JetStream: enabled", "JetStream: disabled");
-        wait_for("an error", || store.inspect(&key).is_err());
-        let error = store.inspect(&key).expect_err("there is no JetStream");
+        wait_for("an error", || store.record(&key).is_err());
+        let error = store.record(&key).expect_err("there is no JetStream");
         assert!(error.is_temporary() && error.message().contains("no JetStream"), "{error:?}");
         server.reconfigure("JetStream: disabled", "JetStream: enabled");
-        wait_for("an answer", || store.inspect(&key).is_ok());
+        wait_for("an answer", || store.record(&key).is_ok());
     });
 }
 

@@ -4,10 +4,11 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dlock::model::{AcquireResult, Timestamp};
-use dlock::store::Store as _;
+use dlock::store::{Cx, Store as _};
 
 use super::ledger;
 use super::races::replace_leader;
+use crate::support::calls::Calls as _;
 use crate::support::nats::proxy::Proxy;
 use crate::support::nats::{Cluster, NATS_2_9, Server, on_both, shared_cluster, shared_server, usual_nats};
 use crate::support::race::{WITHIN, ask, key};
@@ -31,24 +32,24 @@ fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
         let (first, second) = (ask(1, TTL), ask(2, TTL));
         for round in 0..3 {
             let asked = now();
-            let answer = far.acquire(&key(), &first, WITHIN).expect("the server answers");
+            let answer = far.request(&key(), &first, WITHIN).expect("the server answers");
             let answered = now();
             assert!(matches!(answer, AcquireResult::Granted(_)), "{answer:?}");
             let until = |record: dlock::model::Record| record.holders[0].ends_at().expect("it ends");
-            let first_end = until(near.inspect(&key()).expect("the server answers").expect("a record"));
+            let first_end = until(near.record(&key()).expect("the server answers").expect("a record"));
             assert!(first_end >= asked.after(TTL), "round {round}: others may take it before its holder stops");
             assert!(first_end <= answered.after(TTL), "round {round}");
             // A client that learns of the lease late must not consider it expired.
-            assert!(matches!(far.acquire(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))));
-            near.release(&key(), first.level, None, WITHIN).expect("the server answers");
+            assert!(matches!(far.request(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))));
+            near.release(Cx::within(WITHIN), &key(), first.level, None).expect("the server answers");
         }
         // The end of a lease that expires during a request is judged by the server's time, not by the arrival of the
         // reply.
         let short = ask(3, Duration::from_millis(500));
-        near.acquire(&key(), &short, WITHIN).expect("the server answers");
+        near.request(&key(), &short, WITHIN).expect("the server answers");
         let end =
-            near.inspect(&key()).expect("the server answers").expect("a record").holders[0].ends_at().expect("it ends");
-        while !matches!(far.acquire(&key(), &second, WITHIN).expect("the server answers"), AcquireResult::Granted(_)) {}
+            near.record(&key()).expect("the server answers").expect("a record").holders[0].ends_at().expect("it ends");
+        while !matches!(far.request(&key(), &second, WITHIN).expect("the server answers"), AcquireResult::Granted(_)) {}
         assert!(now() >= end);
     });
 }
@@ -86,16 +87,16 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
                 }
                 other => panic!("{other:?}"),
             };
-            granted(one.acquire(&key(), &first, WITHIN));
+            granted(one.request(&key(), &first, WITHIN));
             let asked = SystemTime::now();
-            assert!(matches!(two.acquire(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))), "it is held");
+            assert!(matches!(two.request(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))), "it is held");
             assert!(
-                one.renew(&key(), first.level, TTL, WITHIN)
+                one.extend(&key(), first.level, TTL, WITHIN)
                     .is_ok_and(|renewed| format!("{renewed:?}").contains("Until"))
             );
             // A lease that is no longer renewed lasts for at most one additional TTL after the clock has changed.
             let answer = loop {
-                match two.acquire(&key(), &second, WITHIN) {
+                match two.request(&key(), &second, WITHIN) {
                     Ok(AcquireResult::Busy(..)) => thread::sleep(Duration::from_millis(20)),
                     answer => break answer,
                 }
@@ -104,7 +105,7 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
             assert!(held >= TTL, "{held:?}");
             assert_shorter!(held, TTL * 2 + Duration::from_secs(1));
             granted(answer);
-            two.release(&key(), second.level, None, WITHIN).expect("the server answers");
+            two.release(Cx::within(WITHIN), &key(), second.level, None).expect("the server answers");
         }
     }
 }

@@ -4,10 +4,11 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, OwnerInfo, Released, Renewed};
-use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
+use dlock::store::{Cx, PostgresAddress, PostgresBackend, Store as _};
 
 use super::BOUNDED;
 use crate::support::activity::Activity;
+use crate::support::calls::Calls as _;
 use crate::support::postgres::{Server, has_postgres};
 use crate::support::{Running, Store, ask, wait_for};
 
@@ -162,9 +163,9 @@ fn signs_of_life_do_not_change_the_record() {
     let kept = store.sql("SELECT (record->'queue'->0->>'until')::bigint < (SELECT until FROM TABLE_life) FROM TABLE");
     assert_eq!(kept, "t", "{:?}", until(&store));
     let address = PostgresAddress::parse(store.url(), "/".as_ref()).expect("a URL");
-    let table = RecordStore::new(PostgresBackend::new(&address, true, WITHIN));
+    let table = PostgresBackend::new(&address, true, WITHIN);
     let key = Key::parse("k").expect("a key");
-    let seen = || table.inspect(&key).expect("the server answers").expect("a record").queue[0].until;
+    let seen = || table.record(&key).expect("the server answers").expect("a record").queue[0].until;
     let good_until = seen();
     // An invalid row does not hide the valid one.
     store.sql("INSERT INTO TABLE_life VALUES ('k', '00', -1)");
@@ -177,7 +178,7 @@ fn signs_of_life_do_not_change_the_record() {
 /// Acquires and releases a key `times` times.
 fn acquire_and_release(store: &Store, times: u32) {
     let address = PostgresAddress::parse(store.url(), "/".as_ref()).expect("a URL");
-    let table = RecordStore::new(PostgresBackend::new(&address, true, WITHIN));
+    let table = PostgresBackend::new(&address, true, WITHIN);
     let key = Key::parse("k").expect("a key");
     for time in 0..times {
         let lease = LeaseId::new(u128::from(time + 1).to_le_bytes());
@@ -189,10 +190,13 @@ fn acquire_and_release(store: &Store, times: u32) {
             },
             ..ask::ask(lease, WITHIN)
         };
-        assert!(matches!(table.acquire(&key, &ask, WITHIN), Ok(AcquireResult::Granted(_))));
-        assert!(matches!(table.renew(&key, lease, WITHIN, WITHIN), Ok(Renewed::Until(_))));
+        assert!(matches!(table.request(&key, &ask, WITHIN), Ok(AcquireResult::Granted(_))));
+        assert!(matches!(table.extend(&key, lease, WITHIN, WITHIN), Ok(Renewed::Until(_))));
         let ending = Some(CommandExit { exit: Some(0), ..CommandExit::default() });
-        assert_eq!(table.release(&key, lease, ending, WITHIN).expect("the server answers"), Released::Freed);
+        assert_eq!(
+            table.release(Cx::within(WITHIN), &key, lease, ending.as_ref()).expect("the server answers"),
+            Released::Freed
+        );
     }
 }
 

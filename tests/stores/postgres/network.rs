@@ -4,11 +4,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dlock::model::{AcquireResult, Key, LeaseId};
-use dlock::store::{PostgresAddress, PostgresBackend, RecordStore, Store as _};
+use dlock::store::{Cx, PostgresAddress, PostgresBackend, Store as _};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{BOUNDED, lease_end};
+use crate::support::calls::Calls as _;
 use crate::support::commit_proxy::{Fault, Proxy};
 use crate::support::postgres::{Server, has_postgres, shared_server};
 use crate::support::{Running, Store, ask, wait_for};
@@ -68,10 +69,10 @@ fn a_grant_to_a_client_that_gave_up_is_taken_back() {
     store.run(&["run", "k", "--", "true"]).is(0, "", "");
     let proxy = Proxy::to(store.postgres());
     let address = PostgresAddress::parse(&proxy.url(), "/".as_ref()).expect("a URL");
-    let far = RecordStore::new(PostgresBackend::new(&address, true, Duration::from_secs(5)));
+    let far = PostgresBackend::new(&address, true, Duration::from_secs(5));
     let (key, lease) = (Key::parse("k").expect("a key"), LeaseId::new([7; 16]));
     let ask = ask::ask(lease, Duration::from_secs(1000));
-    far.ask_clock().expect("the server answers");
+    far.clock(Cx::default()).expect("the server answers");
     // Freeze the server just before the commit reaches it. The commit and the messages after it arrive when the server
     // resumes.
     proxy.inject(0, Fault::HeldUp);
@@ -82,15 +83,15 @@ fn a_grant_to_a_client_that_gave_up_is_taken_back() {
             proxy.let_go();
         });
         let within = Duration::from_millis(250);
-        assert!(far.acquire(&key, &ask, within).is_err_and(|error| error.maybe_done));
-        assert!(far.release(&key, lease, None, within).is_err());
+        assert!(far.request(&key, &ask, within).is_err_and(|error| error.maybe_done));
+        assert!(far.release(Cx::within(within), &key, lease, None).is_err());
         store.postgres().thaw();
     });
     wait_for("the grant to be taken back", || {
         let record = store.sql("SELECT record->'counters'->>'grants', json_array_length(record->'holders') FROM TABLE");
         record == "2|0"
     });
-    assert!(matches!(far.acquire(&key, &ask, Duration::from_secs(5)), Ok(AcquireResult::Granted(_))));
+    assert!(matches!(far.request(&key, &ask, Duration::from_secs(5)), Ok(AcquireResult::Granted(_))));
 }
 
 #[test(ci(postgres), calm)]

@@ -1,6 +1,6 @@
 //! Random operations must have the same results in PostgreSQL as in the model of the lock.
 
-use dlock::store::{PostgresAddress, PostgresBackend, RecordStore};
+use dlock::store::{PostgresAddress, PostgresBackend};
 
 use crate::model::lock_rules::differential::{WITHIN, agree};
 use crate::support::Store;
@@ -9,12 +9,12 @@ use crate::support::postgres::{has_pooler, has_postgres};
 fn a_table_agrees_with_the_model(store: &Store, cases: u32) {
     let table = connect(store);
     store.run(&["setup"]).store_id();
-    agree(&table, &|now| table.backend().set_clock(Some(now)), &|| forget(store), cases);
+    agree(&table, &|now| table.set_clock(Some(now)), &|| forget(store), cases);
 }
 
-fn connect(store: &Store) -> RecordStore<PostgresBackend> {
+fn connect(store: &Store) -> PostgresBackend {
     let address = PostgresAddress::parse(store.url(), "/".as_ref()).expect("a URL");
-    RecordStore::new(PostgresBackend::new(&address, true, WITHIN))
+    PostgresBackend::new(&address, true, WITHIN)
 }
 
 fn forget(store: &Store) {

@@ -8,9 +8,10 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, OwnerInfo, Released, WaitMode};
-use dlock::store::{Address, Changed, ErrorKind, RedisStore, Scope, Store as _, StoreError, StoreUrl, WaitFor};
+use dlock::store::{Address, Changed, Cx, ErrorKind, RedisStore, Scope, Store as _, StoreError, StoreUrl, WaitFor};
 use redis::Commands as _;
 
+use crate::support::calls::Calls as _;
 use crate::support::programs::installed;
 use crate::support::redis::tls::{PORT as TLS_PORT, certify, with_tls};
 use crate::support::redis::{REDIS, REDIS_6, Server, VALKEY, on_both};
@@ -99,29 +100,29 @@ fn use_all_operations(store: &RedisStore, key: &Key) -> Result<(), StoreError> {
     let ask = |number, wait_mode| AcquireRequest { wait_mode, ..ask::ask(lease(number), WITHIN) };
     let (holder, waiter, impatient) =
         (ask(1, WaitMode::None), ask(2, WaitMode::SignOfLife(SIGN_OF_LIFE_TTL)), ask(3, WaitMode::None));
-    assert!(matches!(store.acquire(key, &holder, WITHIN)?, AcquireResult::Granted(_)));
-    store.renew(key, holder.level, WITHIN, WITHIN)?;
-    assert_eq!(store.acquire(key, &waiter, WITHIN)?, AcquireResult::Queued(0));
-    assert!(matches!(store.acquire(key, &impatient, WITHIN)?, AcquireResult::Busy(_, 1)));
+    assert!(matches!(store.request(key, &holder, WITHIN)?, AcquireResult::Granted(_)));
+    store.extend(key, holder.level, WITHIN, WITHIN)?;
+    assert_eq!(store.request(key, &waiter, WITHIN)?, AcquireResult::Queued(0));
+    assert!(matches!(store.request(key, &impatient, WITHIN)?, AcquireResult::Busy(_, 1)));
     // Wait for longer than a sign of life is valid. Without a new one after two thirds of that time, the queue would be
     // empty.
-    store.await_change(key, &WaitFor::Turn(waiter.level), Some(SIGN_OF_LIFE_TTL * 5 / 4))?;
-    assert_eq!(store.inspect(key)?.map(|record| record.queue.len()), Some(1));
-    assert!(store.list(Scope::Live)?.keys.contains(key));
+    store.wait(key, &WaitFor::Turn(waiter.level), Some(SIGN_OF_LIFE_TTL * 5 / 4))?;
+    assert_eq!(store.record(key)?.map(|record| record.queue.len()), Some(1));
+    assert!((store as &dyn dlock::store::Store).keys(Scope::Live)?.contains(key));
     // One observer for this key, and one for all keys.
     let observers = [store.observe(Some(key))?, store.observe(None)?];
-    assert_eq!(store.release(key, holder.level, None, WITHIN)?, Released::Freed);
+    assert_eq!(store.release(Cx::within(WITHIN), key, holder.level, None)?, Released::Freed);
     for mut observer in observers {
         let change = observer.next(&[], Some(Duration::from_secs(2)))?;
         if !matches!(&change, Changed::Keys(keys) if keys.contains(key)) {
             return Err(StoreError::new(ErrorKind::Refused, "nobody was told: 'publish'"));
         }
     }
-    store.await_change(key, &WaitFor::Turn(waiter.level), Some(WITHIN))?;
-    assert!(matches!(store.acquire(key, &waiter, WITHIN)?, AcquireResult::Granted(_)));
+    store.wait(key, &WaitFor::Turn(waiter.level), Some(WITHIN))?;
+    assert!(matches!(store.request(key, &waiter, WITHIN)?, AcquireResult::Granted(_)));
     store.revoke(key, &[waiter.lease], false, &OwnerInfo::default())?;
-    store.await_change(key, &WaitFor::Hold(waiter.level), Some(WITHIN))?;
-    store.release(key, waiter.level, None, WITHIN).map(drop)
+    store.wait(key, &WaitFor::Hold(waiter.level), Some(WITHIN))?;
+    store.release(Cx::within(WITHIN), key, waiter.level, None).map(drop)
 }
 
 /// Performs every operation in a database as a new user with this rule.
@@ -423,5 +424,5 @@ fn no_debug_output_contains_a_password() {
     for shown in [format!("{url:#?}"), format!("{address:?} {address}"), format!("{store:?}")] {
         assert!(shown.contains('h') && !shown.contains(SECRET), "{shown}");
     }
-    assert!(!store.identity().contains(SECRET) && !store.describe().contains(SECRET));
+    assert!(!store.info().identity.contains(SECRET) && !store.info().name.contains(SECRET));
 }

@@ -5,9 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, Timestamp, WaitMode};
-use dlock::store::{Address, RedisStore, Scope, Store as _};
+use dlock::store::{Address, RedisStore, Scope};
 use redis::{Commands as _, Value};
 
+use crate::support::calls::Calls as _;
 use crate::support::programs::installed;
 use crate::support::redis::{Cluster, REDIS, REDIS_6, REDIS_8, Sentinels, Server, ServerList, Setup, VALKEY};
 use crate::support::{Store, ask, has, wait_for};
@@ -157,7 +158,7 @@ fn a_new_queue_of_an_abandoned_key_has_no_ttl() {
     let acquire = |name: &str, number| {
         let ask = ask::ask(LeaseId::new([number; 16]), Duration::from_secs(30));
         let ask = AcquireRequest { wait_mode: WaitMode::Attended, ..ask };
-        store.acquire(&Key::parse(name).expect("a key"), &ask, WITHIN).expect("the server answers");
+        store.request(&Key::parse(name).expect("a key"), &ask, WITHIN).expect("the server answers");
     };
     let ttl = |part: &str| server.try_ask::<i64>(&["TTL", &format!("dlock:{{k}}:{part}")]).expect("a number");
     // The server may evict any part that has a TTL.
@@ -186,7 +187,7 @@ fn the_next_run_of_any_key_gives_the_data_of_dead_holders_and_waiters_a_ttl() {
         let mut acquire = |name: &str, ttl: u64, wait_mode| {
             number += 1;
             let ask = AcquireRequest { wait_mode, ..ask::ask(LeaseId::new([number; 16]), Duration::from_secs(ttl)) };
-            store.acquire(&key(name), &ask, WITHIN).expect("the server answers")
+            store.request(&key(name), &ask, WITHIN).expect("the server answers")
         };
         let dead = ["dead", "a b", "{é}%\u{1d55c}", "dlock"];
         store.set_clock(Some(start));
@@ -214,7 +215,7 @@ fn the_next_run_of_any_key_gives_the_data_of_dead_holders_and_waiters_a_ttl() {
         let alive = ["alive", "newer", "next 60", "next 91", "next 92"].map(|name| format!("dlock:{{{name}}}:record"));
         assert_eq!(lasting(), [&["dlock:in_use".to_owned()][..], &alive].concat());
         // The keys remain known for as long as any free key.
-        assert_eq!(store.list(Scope::All).expect("the server answers").keys.len(), 9);
-        assert!(store.inspect(&key("dead")).expect("the server answers").is_some());
+        assert_eq!((&store as &dyn dlock::store::Store).keys(Scope::All).expect("the server answers").len(), 9);
+        assert!(store.record(&key("dead")).expect("the server answers").is_some());
     }
 }

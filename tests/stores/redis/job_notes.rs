@@ -4,10 +4,11 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{AcquireRequest, Key, LeaseId, WaitMode};
-use dlock::store::{Address, RedisStore, Store as _};
+use dlock::store::{Address, Cx, RedisStore, Store as _};
 use serde_json::{Value, json};
 
 use crate::model::lock_rules::differential::WITHIN;
+use crate::support::calls::Calls as _;
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{REDIS, Server};
 use crate::support::{ask, has, wait_for};
@@ -40,7 +41,7 @@ fn apply(store: &RedisStore, note: Value) -> bool {
 fn race(server: &Server, note: Value, rival: impl FnOnce(&RedisStore)) -> (bool, usize) {
     let near = open(&server.url());
     // The server learns the script, so that the proxy sees each request once.
-    near.inspect(&key()).expect("the server answers");
+    near.record(&key()).expect("the server answers");
     let proxy = Proxy::to(server);
     let far = open(&proxy.url());
     proxy.inject("look", Fault::Late(DELAY));
@@ -83,11 +84,11 @@ fn a_note_loses_no_race_to_a_heartbeat_a_waiter_or_a_hand_over() {
         |number| AcquireRequest { wait_mode: WaitMode::Attended, ..ask::ask(LeaseId::new([number; 16]), WITHIN) };
     let (holder, waiter) = (request(1), request(2));
     let use_key = |store: &RedisStore| {
-        store.acquire(&key(), &holder, WITHIN).expect("the server answers");
-        store.acquire(&key(), &waiter, WITHIN).expect("the server answers");
-        store.renew(&key(), holder.level, WITHIN, WITHIN).expect("the server answers");
-        store.release(&key(), holder.level, None, WITHIN).expect("the server answers");
-        store.acquire(&key(), &waiter, WITHIN).expect("the server answers");
+        store.request(&key(), &holder, WITHIN).expect("the server answers");
+        store.request(&key(), &waiter, WITHIN).expect("the server answers");
+        store.extend(&key(), holder.level, WITHIN, WITHIN).expect("the server answers");
+        store.release(Cx::within(WITHIN), &key(), holder.level, None).expect("the server answers");
+        store.request(&key(), &waiter, WITHIN).expect("the server answers");
     };
     assert_eq!(race(&server, mark("slow", 1), use_key), (true, 1));
     assert_eq!(field(&server, "grants"), "2");

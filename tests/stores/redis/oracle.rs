@@ -8,13 +8,14 @@ use std::time::Duration;
 use dlock::model::{
     AcquireRequest, CommandExit, Fence, Key, MAX_CLOCK_SKEW, Proposal, Record, Timestamp, WAITER_TTL, WaitMode,
 };
-use dlock::store::{Address, RedisStore, Store, Voter};
+use dlock::store::{Address, Cx, RedisStore, Store, Voter};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use crate::model::lock_rules::differential::{self, Tickets, WITHIN, one_of_the_past};
 use crate::model::lock_rules::terms::{Terms, terms};
 use crate::model::lock_rules::world::{operator, pause};
+use crate::support::calls::Calls as _;
 use crate::support::redis::{REDIS, REDIS_6, REDIS_8, Server, VALKEY};
 use crate::support::{has, property};
 
@@ -124,12 +125,14 @@ fn votes_agree(sequences: &impl Strategy<Value = (Vec<Terms>, Vec<Poll>)>, cases
                     (text(&record.withdraw(&now, lease(*who))), text(&answer))
                 }
                 Poll::Renew(who) => {
-                    let answer = store.renew(&key, lease(*who), ttl, WITHIN).expect("the server answers");
+                    let answer = store.extend(&key, lease(*who), ttl, WITHIN).expect("the server answers");
                     (text(&record.renew(&now, lease(*who), ttl)), text(&answer))
                 }
                 Poll::Release(who) => {
                     let ending = Some(CommandExit::default());
-                    let answer = store.release(&key, lease(*who), ending.clone(), WITHIN).expect("the server answers");
+                    let answer = store
+                        .release(Cx::within(WITHIN), &key, lease(*who), ending.as_ref())
+                        .expect("the server answers");
                     (text(&record.release(&now, lease(*who), ending)), text(&answer))
                 }
                 Poll::Remove(who) => {
@@ -148,7 +151,7 @@ fn votes_agree(sequences: &impl Strategy<Value = (Vec<Terms>, Vec<Poll>)>, cases
                 }
             };
             prop_assert_eq!(model, server, "step {}: {:?}", step, poll);
-            let kept = store.inspect(&key).expect("the server answers").unwrap_or_else(|| Record::new(key.clone()));
+            let kept = store.record(&key).expect("the server answers").unwrap_or_else(|| Record::new(key.clone()));
             let expected = tickets.in_record(record.clone().seen(&now));
             prop_assert_eq!(expected, tickets.in_record(kept), "after step {}: {:?}", step, poll);
         }
@@ -220,19 +223,19 @@ fn lua_and_model_agree_on_months_with_a_clock_that_jumps_and_uncounted_leases() 
             now = now.moved(jump);
             store.set_clock(Some(now));
             record.acquire(&now, &request);
-            store.acquire(&key, &request, WITHIN).expect("it answers");
+            store.request(&key, &request, WITHIN).expect("it answers");
             now = now.moved(jump.rem_euclid(500_000));
             store.set_clock(Some(now));
             if exit.is_some() {
                 let ending = Some(CommandExit { exit, ..CommandExit::default() });
                 record.release(&now, request.level, ending.clone());
-                store.release(&key, request.level, ending, WITHIN).expect("it answers");
+                store.release(Cx::within(WITHIN), &key, request.level, ending.as_ref()).expect("it answers");
             }
             if is_uncounted {
                 record.counters.grants += 1;
                 server.ask(&["HINCRBY", "dlock:{k}:record", "grants", "1"]);
             }
-            prop_assert_eq!(Some(record.clone().seen(&now)), store.inspect(&key).expect("it answers"));
+            prop_assert_eq!(Some(record.clone().seen(&now)), store.record(&key).expect("it answers"));
         }
         Ok(())
     });

@@ -4,21 +4,21 @@
 //! The nodes are databases of a single server. Their names are never used for connections.
 
 use std::collections::BTreeMap;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, RefusedRun, Released,
-    Renewed, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, Key, LeaseId, LevelId, Record, Released, Timestamp,
 };
 use dlock::store::{
-    Address, Capabilities, Diagnosis, ErrorKind, Inspected, KeyHistory, Listing, Membership, Node, NodeList, Observer,
-    Outcome, RedisStore, Ring, Scope, SetupOutcome, Step, StepReply, Store, StoreError, WaitFor,
+    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, KeyHistory, Membership, Node,
+    NodeList, Observer, Outcome, Page, Query, RedisStore, Renewal, Ring, Scope, SetupOutcome, Step, StepReply, Store,
+    StoreError, StoreInfo, WaitFor,
 };
 
+use crate::support::calls::Calls as _;
 use crate::support::redis::{REDIS, Server};
 use crate::support::{ask, has};
 
@@ -65,6 +65,7 @@ const CLOCK_OFFSETS: [i64; 5] = [0, -4, 3, -2, 5];
 /// while.
 struct MortalNode {
     name: &'static str,
+    info: StoreInfo,
     ahead: i64,
     node: RedisStore,
     lifetime: Arc<Lifetime>,
@@ -115,82 +116,56 @@ impl Node for MortalNode {
 }
 
 impl Store for MortalNode {
-    fn identity(&self) -> &str {
-        self.node.identity()
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn describe(&self) -> String {
-        self.name.into()
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        self.with_current_time().acquire(cx, key, request)
     }
 
-    fn capabilities(&self) -> Capabilities {
-        self.node.capabilities()
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        self.with_current_time().renew(cx, key, level, ttl)
     }
 
-    fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        self.with_current_time().acquire(key, ask, within)
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        self.with_current_time().release(cx, key, level, exit)
     }
 
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
-        self.with_current_time().renew(key, level, ttl, within)
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        self.with_current_time().edit(cx, key, edit)
     }
 
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        end: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError> {
-        self.with_current_time().release(key, level, end, within)
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        self.with_current_time().read(cx, query)
     }
 
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
-        self.with_current_time().revoke(key, leases, force, by)
+    fn list(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, StoreError> {
+        self.node.list(cx, scope, from)
     }
 
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
-        self.with_current_time().pause(key, pause, instead_of)
+    fn delete_if(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.node.delete_if(cx, key, is_unused)
     }
 
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
-        self.with_current_time().note_refusal(key, run, within)
-    }
-
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.with_current_time().inspect(key)
-    }
-
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        self.with_current_time().inspect_all(keys)
-    }
-
-    fn now(&self) -> Timestamp {
-        self.node.now()
-    }
-
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        self.node.ask_clock()
-    }
-
-    fn examine(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        self.node.examine(silence)
-    }
-
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
-        self.node.list(scope)
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        self.node.wait(key, watch, timeout)
     }
 
     fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
         self.node.observe(key)
     }
 
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
-        self.node.await_change(key, watch, timeout)
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError> {
+        self.node.clock(cx)
     }
 
-    fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        self.node.sign_of_life(level)
+    fn admin(&self) -> &dyn Admin {
+        self.node.admin()
+    }
+
+    fn connections(&self) -> &dyn Connections {
+        self.node.connections()
     }
 }
 
@@ -223,6 +198,7 @@ impl TestRing {
         let address = Address::parse(&url, "/".as_ref()).expect("a URL");
         MortalNode {
             name: NAMES[db],
+            info: StoreInfo { identity: url.clone(), name: name.into(), capabilities: Capabilities::OF_SERVER },
             ahead: CLOCK_OFFSETS[db],
             node: RedisStore::node(&address, list, WITHIN),
             lifetime: Arc::clone(lifetime),
@@ -282,9 +258,9 @@ fn ask(ttl: Duration) -> AcquireRequest {
 /// Acquires a key from a ring, and returns its level and fence. Returns `None` if the ring currently does not grant it.
 fn take(ring: &Ring, key: &Key) -> Option<(LevelId, u64)> {
     let ask = ask(WITHIN);
-    match ring.acquire(key, &ask, WITHIN) {
+    match ring.request(key, &ask, WITHIN) {
         Ok(AcquireResult::Granted(grant)) => Some((ask.level, grant.fence.0)),
-        Ok(_) | Err(StoreError { trouble: ErrorKind::Unfit | ErrorKind::Unreachable, .. }) => None,
+        Ok(_) | Err(StoreError { kind: ErrorKind::Unfit | ErrorKind::Unreachable, .. }) => None,
         Err(error) => panic!("{error}"),
     }
 }
@@ -294,7 +270,7 @@ fn grants_all_keys(ring: &Ring) {
     for number in 0..KEYS {
         let key = key(number);
         let (level, _) = take(ring, &key).unwrap_or_else(|| panic!("{key} of {ring:?}"));
-        assert_eq!(ring.release(&key, level, None, WITHIN).expect("it is there"), Released::Freed);
+        assert_eq!(ring.release(Cx::within(WITHIN), &key, level, None).expect("it is there"), Released::Freed);
     }
 }
 
@@ -317,7 +293,11 @@ fn a_client_that_dies_during_a_setup_leaves_no_two_lists_open() {
             let taken = [&old, &new].map(|ring| take(ring, &key).map(|(level, _)| (ring, level)));
             assert_rule!(!matches!(taken, [Some(_), Some(_)]), "{when}: {key} was granted twice");
             for (ring, level) in taken.into_iter().flatten() {
-                assert_eq!(ring.release(&key, level, None, WITHIN).expect(&when), Released::Freed, "{when}");
+                assert_eq!(
+                    ring.release(Cx::within(WITHIN), &key, level, None).expect(&when),
+                    Released::Freed,
+                    "{when}"
+                );
             }
         }
         // Another client completes a change: to the new list, to the old one, or to a list that shares one node with
@@ -327,8 +307,8 @@ fn a_client_that_dies_during_a_setup_leaves_no_two_lists_open() {
         assert_eq!(last.set_up(&|| true).expect(&when), SetupOutcome::Ready, "{when}");
         test_ring.is_sound(&when);
         grants_all_keys(&last);
-        for other in [&old, &new].into_iter().filter(|other| other.identity() != letters) {
-            let error = other.acquire(&key(0), &ask(WITHIN), WITHIN).expect_err("its list is not installed");
+        for other in [&old, &new].into_iter().filter(|other| other.info().identity != letters) {
+            let error = other.request(&key(0), &ask(WITHIN), WITHIN).expect_err("its list is not installed");
             assert!(matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Unreachable), "{when}: {error}");
         }
         is_over
@@ -396,7 +376,10 @@ fn concurrent_setups_never_let_two_lists_grant_the_same_key() {
                     *given.lock().expect("no thread panics with the lock").entry(letters).or_default() += 1;
                     held[number].store(false, Ordering::SeqCst);
                     // A client may be changing the list at this time. That must not prevent a release.
-                    assert_eq!(ring.release(&key, level, None, WITHIN).expect("it is there"), Released::Freed);
+                    assert_eq!(
+                        ring.release(Cx::within(WITHIN), &key, level, None).expect("it is there"),
+                        Released::Freed
+                    );
                 }
             });
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{io, thread};
 
-use dlock::store::{RecordStore, S3Address, S3Backend};
+use dlock::store::{S3Address, S3Backend};
 
 use super::Fronted;
 use crate::model::lock_rules::differential::agree;
@@ -23,16 +23,16 @@ const RUN: [&str; 5] = ["run", "k", "--", "echo", "ran"];
 fn a_bucket_agrees_with_the_model() {
     let Some(store) = shared_server().map(Store::on_s3) else { return };
     let address = S3Address::parse(store.url(), "/".as_ref()).expect("a URL");
-    let bucket = RecordStore::new(S3Backend::new(&address, Duration::from_secs(30)));
+    let bucket = S3Backend::new(&address, Duration::from_secs(30));
     // MinIO accepts `If-Match` for a deleted object, so a level of the last sequence could bring its record back.
     let key = dlock::model::Key::parse("k").expect("a key");
     let clear = || {
         let empty = |record: &mut dlock::model::Record, _: &dyn dlock::model::Clock| {
             *record = dlock::model::Record::new(key.clone());
         };
-        dlock::store::RecordBackend::transact(bucket.backend(), &key, None, None, empty).expect("the server answers");
+        dlock::store::Transact::transact(&bucket, &key, None, empty).expect("the server answers");
     };
-    agree(&bucket, &|now| bucket.backend().set_clock(Some(now)), &clear, 10);
+    agree(&bucket, &|now| bucket.set_clock(Some(now)), &clear, 10);
 }
 
 #[test(ci(s3))]

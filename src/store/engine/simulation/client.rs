@@ -16,7 +16,7 @@ use crate::holder::wait::{
 use crate::holder::{Lease, Timeouts, new_lease_id};
 use crate::model::{AcquireRequest, CommandExit, Key, LevelState, Terms};
 use crate::os::clock::{BootInstant, sleep};
-use crate::store::{ErrorKind, Store, StoreError, lock};
+use crate::store::{Cx, ErrorKind, Store, StoreError, lock};
 
 pub(super) const TTL: Duration = Duration::from_secs(15);
 const KILL_AFTER: Duration = Duration::from_millis(2500);
@@ -148,7 +148,7 @@ impl Run {
             }
             let began = BootInstant::now();
             let may_write = is_try && goal.level().is_some();
-            let result = perform(&mut goal, step);
+            let result = perform(&mut goal, Cx::default(), step);
             // A write is neither abandoned nor left without an answer.
             seen.was_writing = may_write;
             let was_unsettled = seen.is_unsettled;

@@ -9,17 +9,16 @@ use super::network::Network;
 use super::{Bug, checks};
 use crate::model::{Key, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
-use crate::os::send_time;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::{
-    Client, CoarseTime, Entry, Overflow, Place, QueueLimits, Read, Remote, Server, Swapped, Transactions, Wait, Waits,
-    Write,
+    Backend, Begun, Call, Client, CoarseTime, Entry, Overflow, Place, QueueLimits, Read, Server, Snapshot, Swapped,
+    Transactions, Wait, Waits, Write, use_engine,
 };
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
-use crate::store::{ErrorKind, Page, Reach, StoreError, StoreUrl};
+use crate::store::{Cx, ErrorKind, Page, Scope, StoreError};
 
 pub(super) type RequestError = error::RequestError<Refusal>;
 
@@ -86,12 +85,24 @@ impl MemoryBackend {
     pub(super) fn new(network: Arc<Network>, grain: Duration, bug: Option<Bug>, timeout: Duration) -> Self {
         Self { client: Client::new("memory:".into(), "memory".into(), true, timeout), network, grain, bug }
     }
+
+    fn fetch(&self, key: &Key, until: BootInstant) -> Result<Snapshot<u64>, RequestError> {
+        let (asked, sent) = (key.clone(), BootInstant::now());
+        let (stored, now) = self.network.request(until, move |tables| {
+            (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())
+        })?;
+        let (record, version) = stored.unzip();
+        let time = CoarseTime { shown: now, grain: self.clock_grain(), sent };
+        Ok(self.client.clock.snapshot(key, record, time, version.unwrap_or(0)))
+    }
 }
 
-impl Remote for MemoryBackend {
+impl Backend for MemoryBackend {
     type Reported = Refusal;
     type Connection = Connection;
     type Version = u64;
+
+    use_engine!();
 
     fn client(&self) -> &Client<Connection, u64> {
         &self.client
@@ -102,19 +113,15 @@ impl Remote for MemoryBackend {
         failure.into_store_error(&"memory")
     }
 
-    fn use_credentials(&self, _: &StoreUrl) -> bool {
-        false
+    fn list_page(&self, cx: Cx, _: Scope, _: Option<&str>) -> Result<Page, RequestError> {
+        self.network.request(cx.end(), |tables| Page::new(tables.keys.keys().cloned().collect(), None))
     }
 
-    fn list_page(&self, _: Reach, _: Option<&str>) -> Result<Page, RequestError> {
-        self.network.request(self.until(), |tables| Page::new(tables.keys.keys().cloned().collect(), None))
+    fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
+        Ok(self.client.clock.note(self.network.request(cx.end(), |tables| tables.now())?))
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
-        Ok(self.client.clock.note(self.network.request(self.until(), |tables| tables.now())?))
-    }
-
-    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         Ok(Diagnosis::default())
     }
 
@@ -124,8 +131,8 @@ impl Remote for MemoryBackend {
 }
 
 impl Server for MemoryBackend {
-    fn connect(&self, until: BootInstant) -> Result<Connection, RequestError> {
-        Ok(Connection { server: Endpoint::Unix("memory".into()), opened: self.network.connect(until)? })
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        Ok(Connection { server: Endpoint::Unix("memory".into()), opened: self.network.connect(cx.end())? })
     }
 
     fn endpoint(connection: &Connection) -> &Endpoint {
@@ -134,20 +141,13 @@ impl Server for MemoryBackend {
 
     fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
         self.network.pass(connection.opened, until)?;
-        send_time::note();
-        let (asked, sent) = (key.clone(), BootInstant::now());
-        let (stored, now) = self.network.request(until, move |tables| {
-            (tables.keys.get(&asked).map(|stored| (stored.record.clone(), stored.version)), tables.now())
-        })?;
-        let (record, version) = stored.unzip();
-        let time = CoarseTime { shown: now, grain: self.clock_grain(), sent };
-        Ok(Some(self.client.clock.snapshot(key, record, time, version.unwrap_or(0))))
+        self.fetch(key, until).map(Some)
     }
 
     fn remove(
         &self,
         _: &mut Self::Connection,
-        _: &crate::store::engine::Snapshot<Self::Version>,
+        _: &Snapshot<Self::Version>,
         _: BootInstant,
     ) -> Result<bool, RequestError> {
         unreachable!("no simulated client deletes a key")
@@ -166,6 +166,17 @@ impl Server for MemoryBackend {
 
 impl Transactions for MemoryBackend {
     const READ_PROVES_WRITE: bool = true;
+
+    /// Like a database, this tells when the read has left the queue of a pooler.
+    fn begin(&self, call: &Call<'_>, _: u32) -> Result<Begun<Self>, RequestError> {
+        let mut sent = None;
+        let (connection, snapshot) = self.take_connection(None, call.cx, |connection, until| {
+            self.network.pass(connection.opened, until)?;
+            sent.get_or_insert_with(BootInstant::now);
+            self.fetch(call.key, until)
+        })?;
+        Ok(Begun::Read { connection, snapshot, sent })
+    }
 }
 
 impl Waits for MemoryBackend {

@@ -35,7 +35,7 @@ use self::weather::Forecast;
 use crate::model::{AcquireRequest, Key, LeaseId, Mode, OwnerInfo, WAITER_TTL, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::os::simulated_time::{self, random};
-use crate::store::RecordStore;
+use crate::store::Store;
 use crate::store::retry::REQUEST_TIMEOUT;
 
 /// When the faults end.
@@ -114,13 +114,13 @@ fn simulate(seed: u64, workload: Workload, bug: Option<Bug>) -> (u64, Outcome) {
         };
         let network = Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug }, rarity, forecast));
         let start = |number| {
-            let store = RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, bug, TIMEOUT));
+            let store: Box<dyn Store> = Box::new(MemoryBackend::new(Arc::clone(&network), grain, bug, TIMEOUT));
             let (network, keys) = (Arc::clone(&network), ["k", "spare"].map(|key| Key::parse(key).expect("a key")));
             move || match (workload, number) {
-                (Workload::Pipelines | Workload::Replacements, 0) => operator::run(&store, &keys[0]),
+                (Workload::Pipelines | Workload::Replacements, 0) => operator::run(&*store, &keys[0]),
                 (Workload::Load, _) => {
                     let backend = || MemoryBackend::new(Arc::clone(&network), grain, bug, REQUEST_TIMEOUT);
-                    client::run(|| Arc::new(RecordStore::new(backend())), number == 0, rarity < u64::MAX);
+                    client::run(|| Arc::new(backend()), number == 0, rarity < u64::MAX);
                 }
                 _ => Process { store, network, keys, workload }.run(),
             }

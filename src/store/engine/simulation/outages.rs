@@ -15,7 +15,7 @@ use crate::holder::{Lease, MAX_BACKOFF, REQUEST_TIMEOUT, new_lease_id};
 use crate::model::{CommandExit, Key, Released};
 use crate::os::clock::{BootInstant, sleep};
 use crate::os::simulated_time;
-use crate::store::{RecordStore, Store, WaitFor};
+use crate::store::{Store, WaitFor};
 
 const NEVER: BootInstant = BootInstant::since_boot(Duration::MAX);
 
@@ -63,10 +63,7 @@ impl Cell {
         self.network.has_many_holders.store(true, Ordering::Relaxed);
         (0..times).try_for_each(|_| {
             let (lease, due) = (&self.lease, self.renewals.due());
-            lease
-                .store()
-                .await_change(lease.key(), &WaitFor::Hold(lease.level()), Some(due.left()))
-                .expect("it sleeps");
+            lease.store().wait(lease.key(), &WaitFor::Hold(lease.level()), Some(due.left())).expect("it sleeps");
             self.renew(1)
         })
     }
@@ -113,8 +110,7 @@ fn begin(ttl: Duration, kill_after: Duration, phase: u32) -> Cell {
     let grain = Duration::from_micros(1);
     let network =
         Arc::new(Network::new(Tables { keys: BTreeMap::new(), grain, bug: None }, u64::MAX, Forecast::default()));
-    let store: Arc<dyn Store> =
-        Arc::new(RecordStore::new(MemoryBackend::new(Arc::clone(&network), grain, None, REQUEST_TIMEOUT)));
+    let store: Arc<dyn Store> = Arc::new(MemoryBackend::new(Arc::clone(&network), grain, None, REQUEST_TIMEOUT));
     let request = request(new_lease_id().expect("the seed provides it"), ttl, None);
     let lease = client::acquire(store, Key::parse("k").expect("a key"), request);
     let (deadline, interval) = (lease.deadline().expect("it ends by time"), ttl.saturating_sub(kill_after) / 3);

@@ -4,16 +4,14 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::memory::MemoryBackend;
 use super::network::Network;
 use super::{FAULTS_END, LAST_SERVICE, Workload, below, checks, pick, request, up_to};
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed, Terms,
-    WaitMode,
+    AcquireRequest, CommandExit, Decision, Key, LeaseId, Mode, Obstacle, Record, Released, Renewed, Terms, WaitMode,
 };
 use crate::os::clock::{BootInstant, Deadline, sleep};
 use crate::os::simulated_time::random;
-use crate::store::{RecordStore, Store as _, WaitFor};
+use crate::store::{Cx, Store, WaitFor};
 
 /// The time limit of an operation.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,7 +23,7 @@ const TTL: Duration = Duration::from_millis(TTL_MS);
 const POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct Process {
-    pub(super) store: RecordStore<MemoryBackend>,
+    pub(super) store: Box<dyn Store>,
     pub(super) network: Arc<Network>,
     /// The key that all processes request, and a second one for pools.
     pub(super) keys: [Key; 2],
@@ -129,7 +127,7 @@ impl Process {
         let mut is_known = true;
         loop {
             self.live()?;
-            match self.store.release(key, request.level, Some(CommandExit::default()), TIMEOUT) {
+            match self.store.release(Cx::within(TIMEOUT), key, request.level, Some(&CommandExit::default())) {
                 Ok(Released::NotYours) if is_known && deadline.is_some_and(|deadline| !deadline.left().is_zero()) => {
                     checks::lose_early(request.level);
                 }
@@ -150,16 +148,16 @@ impl Process {
         let mut asked = BootInstant::now();
         loop {
             self.live()?;
-            match self.store.acquire(key, request, TIMEOUT) {
-                Ok(AcquireResult::Granted(_)) => return Ok(Some(asked)),
-                Ok(AcquireResult::Busy(..) | AcquireResult::Refused(_)) => return Ok(None),
+            match self.store.acquire(Cx::within(TIMEOUT), key, request) {
+                Ok(Decision::Granted(..)) => return Ok(Some(asked)),
+                Ok(Decision::Busy(..) | Decision::Refused(_) | Decision::Obstructed(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
-                Ok(AcquireResult::Queued(_)) => {
+                Ok(Decision::Queued { .. }) => {
                     let terms = request.terms();
                     let longest = if terms.ignore_pause || terms.replace { POLL } else { Duration::MAX };
                     let timeout = until.unwrap_or(LAST_SERVICE).left().min(longest);
                     // After an error, the next request finds out what has happened.
-                    let _ = self.store.await_change(key, &WaitFor::Turn(request.level), Some(timeout));
+                    let _ = self.store.wait(key, &WaitFor::Turn(request.level), Some(timeout));
                     asked = BootInstant::now();
                 }
                 Err(_) => {}
@@ -179,7 +177,9 @@ impl Process {
             sleep(up_to(TTL / 4));
             self.live()?;
             let asked = BootInstant::now();
-            match (renewals > 0).then(|| self.store.renew(key, request.level, TTL, TIMEOUT)) {
+            match (renewals > 0)
+                .then(|| self.store.renew(Cx::within(TIMEOUT), key, request.level, TTL).map(|it| it.result))
+            {
                 Some(Ok(Renewed::Until(_))) if !deadline.left().is_zero() => deadline = deadline_of(asked),
                 Some(Ok(Renewed::NotYours)) if !deadline.left().is_zero() => {
                     checks::lose_early(request.level);

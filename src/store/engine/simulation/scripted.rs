@@ -8,11 +8,11 @@ use crate::model::{AcquireRequest, AcquireResult, Key, LeaseId, Record, Timestam
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{
-    Admission, Client, Entry, Liveness, Overflow, Read, Remote, Server, Snapshot, Swapped, Transactions, Wait, Waits,
-    Write,
+    Admission, Backend, Client, Entry, Liveness, Overflow, Read, Server, Snapshot, Swapped, Transactions, Wait, Waits,
+    Write, use_engine,
 };
 use crate::store::net::socket::Endpoint;
-use crate::store::{Page, Reach, RecordBackend, StoreError, StoreUrl, WaitFor, lock};
+use crate::store::{Cx, Inspected, Page, Query, Scope, Store, StoreError, Transact as _, WaitFor, lock};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,16 +59,22 @@ impl Scripted {
         self.client.idle.take(None, 0).is_some()
     }
 
+    fn read_two(&self) -> Result<Vec<Inspected>, StoreError> {
+        Store::read(self, Cx::default(), Query::Records(&[key("a"), key("b")]))
+    }
+
     /// Requests a key for the lease 2.
     fn request_key(&self) -> Result<AcquireResult, StoreError> {
-        self.transact(&key("k"), Some(lease(2)), None, |record, clock| record.acquire(clock, &request(2)))
+        self.transact(&key("k"), Some(lease(2)), |record, clock| record.acquire(clock, &request(2)))
     }
 }
 
-impl Remote for Scripted {
+impl Backend for Scripted {
     type Reported = Refusal;
     type Connection = Connection;
     type Version = ();
+
+    use_engine!();
 
     fn client(&self) -> &Client<Connection, ()> {
         &self.client
@@ -78,25 +84,21 @@ impl Remote for Scripted {
         failure.into_store_error(&"scripted")
     }
 
-    fn use_credentials(&self, _: &StoreUrl) -> bool {
-        false
-    }
-
-    fn list_page(&self, _: Reach, _: Option<&str>) -> Result<Page, RequestError> {
+    fn list_page(&self, _: Cx, _: Scope, _: Option<&str>) -> Result<Page, RequestError> {
         Ok(Page::new(Vec::new(), None))
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, RequestError> {
+    fn ask_clock(&self, _: Cx) -> Result<Timestamp, RequestError> {
         Ok(Timestamp::default())
     }
 
-    fn run_doctor(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
         Ok(Diagnosis::default())
     }
 }
 
 impl Server for Scripted {
-    fn connect(&self, _: BootInstant) -> Result<Connection, RequestError> {
+    fn connect(&self, _: Cx) -> Result<Connection, RequestError> {
         lock(&self.calls).push("connect");
         Ok(Connection { server: Endpoint::Unix("server".into()), opened: BootInstant::now() })
     }
@@ -120,6 +122,7 @@ impl Server for Scripted {
     /// Returns each error as that of its key, like a backend that sends all requests at once.
     fn read_many(
         &self,
+        _: Cx,
         connection: &mut Connection,
         keys: &[Key],
         until: BootInstant,
@@ -142,7 +145,7 @@ impl Server for Scripted {
     }
 
     /// Keeps each connection, like a backend that can roll back.
-    fn put_back(&self, connection: Connection, _: Option<&RequestError>, _: BootInstant) {
+    fn put_back(&self, connection: Connection, _: Option<&RequestError>, _: Cx) {
         self.client.idle.keep(connection);
     }
 }
@@ -194,15 +197,14 @@ fn request(number: u8) -> AcquireRequest {
 
 #[test]
 fn a_malformed_reply_fails_the_read_of_all_keys_and_names_its_server() {
-    let error =
-        Scripted::new(Some(InjectedFault::MalformedReply)).read_all(&[key("a"), key("b")]).expect_err("it fails");
+    let error = Scripted::new(Some(InjectedFault::MalformedReply)).read_two().expect_err("it fails");
     assert!(error.message().starts_with("memory at ") && !error.maybe_done, "{error:?}");
 }
 
 #[test]
 fn a_malformed_record_or_an_unreadable_queue_does_not_hide_other_keys() {
     for fault in [InjectedFault::MalformedRecord, InjectedFault::UnreadableQueue] {
-        let records = Scripted::new(Some(fault)).read_all(&[key("a"), key("b")]).expect("the server has answered");
+        let records = Scripted::new(Some(fault)).read_two().expect("the server has answered");
         assert!(matches!(records[..], [Err(_), Ok(Some(_))]), "{records:?}");
     }
 }
@@ -211,7 +213,7 @@ fn a_malformed_record_or_an_unreadable_queue_does_not_hide_other_keys() {
 fn to_close_a_store_only_ends_the_waits_of_holders() {
     let backend = Scripted::new(None);
     backend.client.watchers.close(|| ());
-    let wait = |watch| backend.await_change(&key("k"), &watch, Some(Duration::ZERO)).is_ok();
+    let wait = |watch| backend.wait(&key("k"), &watch, Some(Duration::ZERO)).is_ok();
     assert!(wait(WaitFor::Turn(lease(2))) && wait(WaitFor::Ends(vec![lease(1)])));
     assert!(!wait(WaitFor::Hold(lease(1))));
 }
@@ -219,7 +221,7 @@ fn to_close_a_store_only_ends_the_waits_of_holders() {
 #[test]
 fn a_connection_is_closed_after_a_failed_subscription() {
     let backend = Scripted::new(Some(InjectedFault::FailedSubscription));
-    backend.await_change(&key("k"), &WaitFor::Turn(lease(2)), Some(Duration::ZERO)).expect_err("it fails");
+    backend.wait(&key("k"), &WaitFor::Turn(lease(2)), Some(Duration::ZERO)).expect_err("it fails");
     assert!(!backend.has_idle_connection());
 }
 

@@ -28,7 +28,7 @@ const MIN_VOTERS: usize = 3;
 
 impl RedisStore {
     /// Checks all servers of the store. A holder stops its command after `silence` without an answer.
-    pub(super) fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         match (&self.address.servers, self.router.cluster()) {
             (Servers::Sentinel(sentinels), _) => self.check_sentinel_store(sentinels, silence),
             (_, Some(map)) => self.check_cluster(map, silence),

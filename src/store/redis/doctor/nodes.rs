@@ -8,7 +8,7 @@ use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::redis::clock_reading::ClockReading;
 use crate::store::redis::fan_out::fan_out;
-use crate::store::{ErrorKind, Store, StoreError};
+use crate::store::{Cx, ErrorKind, Store, StoreError};
 
 /// Examines all stores in parallel. `impact` says what it means for locks if one of them does not answer.
 ///
@@ -19,14 +19,14 @@ pub(in crate::store) fn examine(
     silence: Duration,
     impact: &str,
 ) -> Result<Diagnosis, StoreError> {
-    let examine_one = |store: &&dyn Store| Ok((read_clock(*store)?, store.run_doctor(silence)?));
+    let examine_one = |store: &&dyn Store| Ok((read_clock(*store)?, store.admin().diagnose(silence)?));
     let results = fan_out(stores, examine_one).map_err(|error: io::Error| StoreError::new(ErrorKind::Os, error))?;
     let mut found = Diagnosis::default();
     let mut answered = Vec::new();
     let mut failed = None;
     for (store, result) in stores.iter().zip(results) {
         match result {
-            Ok((clock, examined)) => answered.push((store.describe(), clock, examined)),
+            Ok((clock, examined)) => answered.push((store.info().name.clone(), clock, examined)),
             Err(error) => {
                 let Finding { what, remedy, .. } = Finding::from(&error);
                 found.findings.push(Finding::warning(FindingId::SilentNode, what, impact, remedy));
@@ -50,9 +50,9 @@ pub(in crate::store) fn examine(
 
 fn read_clock(store: &dyn Store) -> Result<ClockReading, StoreError> {
     // The first request may have to open a connection, so only the second one is timed.
-    store.ask_clock()?;
+    store.clock(Cx::default())?;
     let asked = BootInstant::now();
-    Ok(ClockReading::new(asked, store.ask_clock()?))
+    Ok(ClockReading::new(asked, store.clock(Cx::default())?))
 }
 
 /// The facts that are listed for each server if they differ.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Quorum;
 use super::tally::Tally;
-use crate::store::{ErrorKind, StoreError};
+use crate::store::{ErrorKind, Rejection, StoreError};
 
 impl Quorum {
     /// Returns the error for a missing majority.
@@ -26,7 +26,9 @@ impl Quorum {
         let messages = if messages.is_empty() { "its nodes do not answer".into() } else { messages.join("; ") };
         let mut error = StoreError::new(kind, format_args!("redis quorum: {messages}"));
         // With new credentials, this node and those that answered may be a majority.
-        error.refused = errors.iter().any(|(_, error)| error.refused);
+        let is_rejected = errors.iter().any(|(_, error)| error.rejection.is_some());
+        error.rejection =
+            is_rejected.then_some(if kind == ErrorKind::Unfit { Rejection::Unknown } else { Rejection::Access });
         if errors.iter().all(|(_, error)| !error.maybe_done) { error.before_anything() } else { error }
     }
 
@@ -39,7 +41,7 @@ impl Quorum {
     }
 
     pub(super) fn other_list_error(&self, index: usize) -> StoreError {
-        let node = self.nodes[index].store.describe();
+        let node = &self.nodes[index].store.info().name;
         let message = "it votes for another list of nodes until the leases of that list have ended; use the same URL \
                        on all machines";
         StoreError::new(ErrorKind::Unfit, format_args!("redis quorum: {node}: {message}"))
@@ -55,7 +57,7 @@ impl Quorum {
             let [age, longest] = [age, longest].map(humantime::format_duration);
             let message = format!(
                 "{}: its vote does not count yet: it was started {age} ago, and may have lost a lease of {longest}",
-                self.nodes[*index].store.describe()
+                self.nodes[*index].store.info().name
             );
             (*index, StoreError::new(ErrorKind::Unreachable, message))
         });

@@ -2,18 +2,11 @@
 
 use super::node::Round;
 use super::{Quorum, SEND_TIMEOUT};
-use crate::model::{Forgotten, Key, Record};
+use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::StoreError;
+use crate::store::{Cx, Edit};
 
 impl Quorum {
-    /// Removes the past of a key. Returns whether a majority has done so, which every later reader then learns.
-    pub(super) fn forget_on_all(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        let key = key.clone();
-        let answers = self.gather(self.timeout, move |node, _| node.forget(&key, state))?;
-        Ok(answers.iter().filter(|(_, is_forgotten)| *is_forgotten).count() >= self.majority())
-    }
-
     /// Removes the past of a key from the nodes that have missed that, and know nothing newer.
     ///
     /// Such a node would keep a schedule for ever, and the other nodes keep the note that it is outdated only for a time.
@@ -29,7 +22,9 @@ impl Quorum {
         let outdated: Vec<usize> =
             records().filter(|(_, record)| is_outdated(record)).map(|(index, _)| index).collect();
         let (key, until) = (key.clone(), BootInstant::now().after(SEND_TIMEOUT));
-        let mut round = Round::begin(&self.nodes, outdated, until, move |node, _| node.forget(&key, state));
+        let mut round = Round::begin(&self.nodes, outdated, until, move |node, _| {
+            node.edit(Cx::default(), &key, &Edit::Forget(state))
+        });
         while round.next(until).is_some() {}
     }
 }

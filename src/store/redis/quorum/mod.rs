@@ -29,15 +29,14 @@ pub use self::voter::{NodeUptime, Origin, Vote, Voter};
 use super::doctor::nodes;
 use super::joint_observer::Observers;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Record,
-    Refusal, RefusedRun, Released, Renewed, Schedule, SkipReason, Terms, Timestamp, Unlocked,
+    AcquireRequest, AcquireResult, CommandExit, Decision, JobNote, Key, LevelId, Mode, Record, Refusal, RefusedRun,
+    Released, Renewed, SkipReason, Terms, Timestamp, Unlocked,
 };
 use crate::os::clock::BootInstant;
-use crate::os::time_limit;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Address, Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, Store, StoreError, StoreUrl,
-    WaitFor, examination, lock,
+    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal,
+    Scope, SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
 };
 
 /// Once a majority has answered, the other nodes get as long again, and this much more.
@@ -49,8 +48,7 @@ const SEND_TIMEOUT: Duration = Duration::from_millis(200);
 /// A store that keeps each lease on a majority of its nodes.
 pub struct Quorum {
     nodes: Vec<Node>,
-    identity: String,
-    name: String,
+    info: StoreInfo,
     /// The limit for operations that have no timeout of their own.
     timeout: Duration,
     state: Mutex<State>,
@@ -66,7 +64,7 @@ struct State {
     /// Levels that were requested with a build number, and their terms.
     builds: HashMap<LevelId, Terms>,
     waiting: HashMap<LevelId, wait::QueueWait>,
-    /// The waits for other changes than an offer, kept between two calls of [`Store::await_change`].
+    /// The waits for other changes than an offer, kept between two calls of [`Store::wait`].
     idle_waits: Vec<wait::QueueWait>,
     /// The nodes that had all pauses when this process read their list.
     nodes_with_pauses: Vec<usize>,
@@ -82,7 +80,14 @@ impl Quorum {
         timeout: Duration,
     ) -> Self {
         let nodes = nodes.into_iter().map(Node::new).collect();
-        Self { nodes, identity, name, timeout, state: Mutex::default(), voted: Arc::default() }
+        let capabilities = Capabilities { shared: false, slots: false, fifo: false, ..Capabilities::OF_SERVER };
+        Self {
+            nodes,
+            info: StoreInfo { identity, name, capabilities },
+            timeout,
+            state: Mutex::default(),
+            voted: Arc::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -91,6 +96,11 @@ impl Quorum {
 
     fn majority(&self) -> usize {
         majority(self.nodes.len())
+    }
+
+    /// Returns how long an operation in this context may take.
+    fn time_left(&self, cx: Cx) -> Duration {
+        cx.or_timeout(self.timeout).time_left()
     }
 
     /// Sends a request to all nodes.
@@ -110,11 +120,11 @@ impl Quorum {
     /// [`StoreError`] if no majority answers.
     fn gather<T: Send + 'static>(
         &self,
-        within: Duration,
+        cx: Cx,
         ask: impl Fn(&dyn Voter, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
     ) -> Result<Vec<(usize, T)>, StoreError> {
         let began = BootInstant::now();
-        let mut until = began.after(time_limit::shorten(within));
+        let mut until = began.after(self.time_left(cx));
         let mut round = self.ask_all(until, ask);
         let (mut answers, mut errors) = (Vec::new(), Vec::new());
         while let Some((index, answer)) = round.next(until) {
@@ -135,25 +145,92 @@ impl Quorum {
         Ok(answers)
     }
 
-    /// Does the work of [`Store::inspect`], with a timeout.
-    fn inspect_within(&self, key: &Key, within: Duration) -> Result<Option<Record>, StoreError> {
-        Ok(self.merge(key, &self.read(key, within)?))
+    /// Sends an edit to all nodes, and returns the answers of at least a majority.
+    fn edit_all(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Vec<Edited>, StoreError> {
+        let (key, edit, has_timeout) = (key.clone(), edit.clone(), cx.timeout.is_some());
+        let send = move |node: &dyn Voter, left| {
+            node.edit(if has_timeout { Cx::within(left) } else { Cx::default() }, &key, &edit)
+        };
+        Ok(self.gather(cx, send)?.into_iter().map(|(_, edited)| edited).collect())
+    }
+
+    /// Returns the merged record of a key.
+    fn inspect(&self, cx: Cx, key: &Key) -> Inspected {
+        Ok(self.merge(cx, key, &self.read_nodes(cx, key)?))
+    }
+
+    /// Returns the merged records of several keys.
+    fn inspect_all(&self, cx: Cx, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        let asked = keys.to_vec();
+        let mut records = self.gather(cx, move |node, _| node.read(Cx::default(), Query::Records(&asked)))?;
+        records.extend(self.read_slow_nodes(cx, keys, &records));
+        let mut columns: Vec<_> = records.into_iter().map(|(index, records)| (index, records.into_iter())).collect();
+        let row = |key| {
+            let row = columns.iter_mut().filter_map(|(index, records)| Some((*index, records.next()?)));
+            let (records, errors): (Vec<_>, Vec<_>) = row.partition(|(_, record)| record.is_ok());
+            if records.len() < self.majority() {
+                return Err(self.majority_error(
+                    errors.into_iter().filter_map(|(index, error)| Some((index, error.err()?))).collect(),
+                ));
+            }
+            let records: Vec<_> =
+                records.into_iter().filter_map(|(index, record)| Some((index, record.ok()?))).collect();
+            Ok(self.merge(cx, key, &records))
+        };
+        Ok(keys.iter().map(row).collect())
     }
 
     /// Returns the records of a key on the nodes that answer.
-    fn read(&self, key: &Key, within: Duration) -> Result<Vec<(usize, Option<Record>)>, StoreError> {
+    fn read_nodes(&self, cx: Cx, key: &Key) -> Result<Vec<(usize, Option<Record>)>, StoreError> {
         let key = key.clone();
-        self.gather(within, move |node, _| node.inspect(&key))
+        self.gather(cx, move |node, _| (node as &dyn Store).inspect(&key))
+    }
+
+    /// Corrects the nodes that lack the reason for which a run was refused.
+    fn spread_reason(&self, cx: Cx, key: &Key, run: &RefusedRun) -> Result<(), StoreError> {
+        match run.skip_reason() {
+            SkipReason::Paused => {
+                // A read gives the pause to nodes that have lost it.
+                self.inspect(cx, key)?;
+                self.inspect(cx, &Key::pauses())?;
+            }
+            SkipReason::Done | SkipReason::Attempts | SkipReason::Late | SkipReason::Superseded => {
+                self.complete_all_nodes(cx, key);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Reads the record to learn the slot of a grant or the reason of a refusal. The nodes may give different reasons.
+    fn explain(&self, key: &Key, request: &AcquireRequest, result: AcquireResult) -> Result<Decision, StoreError> {
+        let read = || self.inspect(Cx::default(), key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
+        match (&result, request.mode) {
+            // The votes may name only the pause, which is not the reason.
+            (AcquireResult::Busy(_, waiting), _) if request.terms().ignore_pause => {
+                Ok(Decision::Busy(read()?.holders, *waiting))
+            }
+            (AcquireResult::Granted(_), Mode::Slots(_)) => Ok(read()?.explain(request, result)),
+            (AcquireResult::Refused(Refusal::Lost), _) => match read()?.explain(request, result) {
+                // The obstacle was gone when the record was read, so the caller has to ask again.
+                Decision::Refused(_) if request.level == request.lease && !request.terms().is_empty() => {
+                    let message = format!("{}: it refuses the request, but its record shows no reason", self.info.name);
+                    Err(StoreError::new(ErrorKind::Unreachable, message))
+                }
+                decision => Ok(decision),
+            },
+            _ => Ok(Decision::new(result, None, None)),
+        }
     }
 
     /// Merges the records of a key, and corrects the nodes that have other pauses or lack a part of its past.
-    fn merge(&self, key: &Key, records: &[(usize, Option<Record>)]) -> Option<Record> {
+    fn merge(&self, cx: Cx, key: &Key, records: &[(usize, Option<Record>)]) -> Option<Record> {
         self.repeat_forget(key, records);
         let has_added = self.correct_pauses(key, records).has_added;
         let merged = merge::merge(self.nodes.len(), records.iter().map(|(_, record)| record.clone()).collect())?;
-        self.restore_past(&merged, records);
+        self.restore_past(cx, &merged, records);
         if has_added && *key == Key::pauses() {
-            self.correct_all_keys(&merged);
+            self.correct_all_keys(cx, &merged);
         }
         Some(merged)
     }
@@ -162,12 +239,12 @@ impl Quorum {
     fn reenter(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
         let until = BootInstant::now().after(within);
         let (key, request) = (key.clone(), ask.clone());
-        let mut round = self.ask_all(until, move |node, within| node.acquire(&key, &request, within));
+        let mut round = self.ask_all(until, move |node, within| node.acquire(Cx::within(within), &key, &request));
         let (mut grants, mut refusals, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         while let Some((index, answer)) = round.next(until) {
             match answer {
-                Ok(AcquireResult::Granted(grant)) => grants.push(grant),
-                Ok(AcquireResult::Refused(refusal)) => refusals.push(refusal),
+                Ok(Decision::Granted(grant, _)) => grants.push(grant),
+                Ok(Decision::Refused(refusal)) => refusals.push(refusal),
                 Ok(_) => refusals.push(Refusal::Lost),
                 Err(error) => errors.push((index, error)),
             }
@@ -189,72 +266,68 @@ impl Quorum {
 
 impl fmt::Debug for Quorum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Quorum").field("identity", &self.identity).finish_non_exhaustive()
+        f.debug_struct("Quorum").field("identity", &self.info.identity).finish_non_exhaustive()
     }
 }
 
 impl Connections for Quorum {
+    fn now(&self) -> Timestamp {
+        merge::median(
+            self.nodes.iter().map(|node| node.store.connections().now()).filter(|now| *now != Timestamp::default()),
+        )
+    }
+
+    fn use_credentials(&self, url: &StoreUrl) {
+        let StoreUrl::Quorum(servers) = url else { return };
+        for node in &self.nodes {
+            let is_this = |address: &&Address| address.identity() == node.store.info().identity;
+            if let Some(address) = servers.addresses().iter().find(is_this) {
+                node.store.connections().use_credentials(&StoreUrl::Redis(Box::new(address.clone())));
+            }
+        }
+    }
+
     fn reconnect(&self) {
         self.nodes.iter().for_each(Node::reconnect);
     }
 
     fn explain_silence(&self) -> Option<String> {
         let errors = self.nodes.iter().enumerate().filter_map(|(index, node)| Some((index, node.error()?)));
-        Some(self.majority_error(errors.collect()).words)
+        Some(self.majority_error(errors.collect()).message)
     }
 }
 
 impl Store for Quorum {
-    fn identity(&self) -> &str {
-        &self.identity
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn describe(&self) -> String {
-        self.name.clone()
-    }
-
-    fn use_credentials(&self, url: &StoreUrl) {
-        let StoreUrl::Quorum(servers) = url else { return };
-        for node in &self.nodes {
-            let is_this = |address: &&Address| address.identity() == node.store.identity();
-            if let Some(address) = servers.addresses().iter().find(is_this) {
-                node.store.use_credentials(&StoreUrl::Redis(Box::new(address.clone())));
-            }
-        }
-    }
-
-    fn connections(&self) -> &dyn Connections {
-        self
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        Capabilities { shared: false, slots: false, fifo: false, needs_heartbeat: true, least_ttl: Duration::ZERO }
-    }
-
-    fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        let terms = ask.terms();
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        let (terms, within) = (request.terms(), self.time_left(cx));
         if terms.sequence.is_some() {
-            self.state().builds.insert(ask.level, terms.clone());
+            self.state().builds.insert(request.level, terms.clone());
         }
         // A run inside a lease excludes other runs, like the holder of a lease.
-        let is_exclusive = ask.level == ask.lease || terms.is_inner_run();
-        if is_exclusive { self.propose(key, ask, within) } else { self.reenter(key, ask, within) }
+        let is_exclusive = request.level == request.lease || terms.is_inner_run();
+        let result = if is_exclusive { self.propose(key, request, within) } else { self.reenter(key, request, within) };
+        self.explain(key, request, result?)
     }
 
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
-        let mut until = BootInstant::now().after(within);
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        let counts_from = BootInstant::now();
+        let mut until = counts_from.after(self.time_left(cx));
         let asked = key.clone();
-        let mut round = self.ask_all(until, move |node, within| node.renew(&asked, level, ttl, within));
+        let mut round = self.ask_all(until, move |node, within| node.renew(Cx::within(within), &asked, level, ttl));
         let (mut renewed, mut lost, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         while let Some((index, answer)) = round.next(until) {
-            match answer {
+            match answer.map(|renewal| renewal.result) {
                 Ok(Renewed::Until(until)) => renewed.push(until),
-                Ok(Renewed::Revoked) => return Ok(Renewed::Revoked),
+                Ok(Renewed::Revoked) => return Ok(Renewal { result: Renewed::Revoked, counts_from }),
                 Ok(Renewed::NotYours) => lost.push(index),
                 Err(error) => errors.push((index, error)),
             }
             if lost.len() > self.nodes.len() - self.majority() {
-                return Ok(Renewed::NotYours);
+                return Ok(Renewal { result: Renewed::NotYours, counts_from });
             }
             if renewed.len() == self.majority() {
                 // The lease is renewed. Wait a little to learn which nodes have lost it.
@@ -269,142 +342,60 @@ impl Store for Quorum {
             self.state().nodes_with_pauses.retain(|index| !lost.contains(index));
             self.restore(key, level, ttl, &lost);
         }
-        Ok(Renewed::Until(renewed.into_iter().min().flatten()))
+        Ok(Renewal { result: Renewed::Until(renewed.into_iter().min().flatten()), counts_from })
     }
 
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        ending: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError> {
-        self.release_on_all(key, level, ending, within)
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        self.release_on_all(key, level, exit.cloned(), self.time_left(cx))
     }
 
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
-        let (key, leases, by) = (key.clone(), leases.to_vec(), by.clone());
-        let done = self.gather(self.timeout, move |node, _| node.revoke(&key, &leases, force, &by))?;
-        let most = |count: fn(&Unlocked) -> usize| done.iter().map(|(_, done)| count(done)).max().unwrap_or_default();
-        Ok(Unlocked { ended: most(|done| done.ended), told: most(|done| done.told) })
-    }
-
-    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
-        let (key, by) = (key.clone(), by.clone());
-        let done = self.gather(self.timeout, move |node, _| node.remove_waiter(&key, waiter, &by))?;
-        Ok(done.iter().all(|(_, is_removed)| *is_removed))
-    }
-
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
-        let (key, pause) = (key.clone(), pause.clone());
-        self.gather(self.timeout, move |node, _| node.pause(&key, &pause, instead_of)).map(drop)
-    }
-
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
-        match run.skip_reason() {
-            SkipReason::Paused => {
-                // A read gives the pause to nodes that have lost it.
-                [key, &Key::pauses()].into_iter().try_for_each(|key| self.inspect_within(key, within).map(drop))?;
-            }
-            SkipReason::Done | SkipReason::Attempts | SkipReason::Late | SkipReason::Superseded => {
-                self.complete_all_nodes(key);
-            }
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        match edit {
+            Edit::NoteJob(JobNote::Start { .. }) => return self.note_start(cx, key, edit).map(Edited::from),
+            Edit::NoteRefusal(run) => self.spread_reason(cx, key, run)?,
             _ => {}
         }
-        let (key, run) = (key.clone(), run.clone());
-        self.gather(within, move |node, within| node.note_refusal(&key, &run, within)).map(drop)
-    }
-
-    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
-        let (key, schedule) = (key.clone(), schedule.clone());
-        self.gather(self.timeout, move |node, _| node.set_schedule(&key, &schedule)).map(drop)
-    }
-
-    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        self.note_job_on_all(key, note, within)
-    }
-
-    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        self.forget_on_all(key, state)
-    }
-
-    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
-        let why = "a quorum cannot delete a key on all nodes at once; it drops a free key after 30 days, and one with a \
-                   schedule or a build number 30 days after 'dlock forget'";
-        Err(StoreError::new(ErrorKind::Unfit, format_args!("{}: {why}", self.describe())))
-    }
-
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.inspect_within(key, self.timeout)
-    }
-
-    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        Ok(self.read_pauses()?.inspect(|list| self.correct_exceptions(key, list)))
-    }
-
-    fn now(&self) -> Timestamp {
-        merge::median(self.nodes.iter().map(|node| node.store.now()).filter(|now| *now != Timestamp::default()))
-    }
-
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        let asked = keys.to_vec();
-        let mut records = self.gather(self.timeout, move |node, _| node.inspect_all(&asked))?;
-        records.extend(self.read_slow_nodes(keys, &records));
-        let mut columns: Vec<_> = records.into_iter().map(|(index, records)| (index, records.into_iter())).collect();
-        let row = |key| {
-            let row = columns.iter_mut().filter_map(|(index, records)| Some((*index, records.next()?)));
-            let (records, errors): (Vec<_>, Vec<_>) = row.partition(|(_, record)| record.is_ok());
-            if records.len() < self.majority() {
-                return Err(self.majority_error(
-                    errors.into_iter().filter_map(|(index, error)| Some((index, error.err()?))).collect(),
-                ));
-            }
-            let records: Vec<_> =
-                records.into_iter().filter_map(|(index, record)| Some((index, record.ok()?))).collect();
-            Ok(self.merge(key, &records))
+        let answers = self.edit_all(cx, key, edit)?;
+        let effects = answers.iter().filter(|edited| edited.has_effect).count();
+        let has_effect = match edit {
+            Edit::RemoveWaiter { .. } => effects == answers.len(),
+            // Every later reader learns what a majority has forgotten.
+            Edit::Forget(_) => effects >= self.majority(),
+            // Racing clients may each be the first on another node. Then all of them act, rather than none.
+            _ => effects > 0,
         };
-        Ok(keys.iter().map(row).collect())
+        let most =
+            |count: fn(&Unlocked) -> usize| answers.iter().map(|it| count(&it.unlocked)).max().unwrap_or_default();
+        Ok(Edited { has_effect, unlocked: Unlocked { ended: most(|done| done.ended), told: most(|done| done.told) } })
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
-        let clocks = self.gather(self.timeout, |node, _| node.ask_clock())?;
-        Ok(merge::median(clocks.into_iter().map(|(_, clock)| clock)))
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        let record = match query {
+            Query::Records(keys) => return self.inspect_all(cx, keys),
+            Query::Copies { key, beside: Some(beside) } if *key == Key::pauses() => {
+                self.read_pauses(cx)?.inspect(|list| self.correct_exceptions(cx, beside, list))
+            }
+            Query::Record(key) | Query::Head(key) | Query::Copies { key, .. } => self.inspect(cx, key)?,
+        };
+        Ok(vec![Ok(record)])
     }
 
-    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
-        self.run_doctor(silence).map(examination::Diagnosis::of)
-    }
-
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
-        let impact = "the quorum tolerates fewer further failures: if most of the nodes are down, dlock cannot acquire \
-                      locks, and holders lose their locks";
-        let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &*node.store as &dyn Store).collect();
-        nodes::examine(&stores, silence, impact)
-    }
-
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
+    fn list(&self, cx: Cx, scope: Scope, _: Option<&str>) -> Result<Page, StoreError> {
+        let mut page = Page::only(scope);
         // A lease is on a majority of the nodes, so any majority knows all leases.
-        let lists = self.gather(self.timeout, move |node, _| node.list(scope))?;
-        let mut listing = Listing::default();
-        for (_, list) in lists {
-            listing.keys.extend(list.keys);
-            list.unseen.into_iter().for_each(|error| listing.miss(error));
+        for (_, part) in self.gather(cx, move |node, _| node.list(Cx::default(), scope, None))? {
+            page.merge(part);
         }
-        listing.keys.sort_unstable();
-        listing.keys.dedup();
-        Ok(listing)
+        page.keys.sort_unstable();
+        page.keys.dedup();
+        Ok(page)
     }
 
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
-        let key = key.cloned();
-        let observers = self.gather(self.timeout, move |node, _| node.observe(key.as_ref()))?;
-        let observers: Vec<_> = observers.into_iter().map(|(_, observer)| observer).collect();
-        let tolerated = observers.len() - self.majority();
-        let all = Observers::new(observers, tolerated);
-        Ok(Box::new(all.map_err(|error| StoreError::new(ErrorKind::Os, format!("cannot start a thread: {error}")))?))
+    fn delete_if(&self, _: Cx, _: &Key, _: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.check_deletion(None).map(|_| false)
     }
 
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
         match watch {
             WaitFor::Turn(level) => {
                 self.await_turn(*level, timeout);
@@ -412,5 +403,46 @@ impl Store for Quorum {
             }
             WaitFor::Hold(_) | WaitFor::Ends(_) => self.await_any(key, watch, timeout),
         }
+    }
+
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
+        let key = key.cloned();
+        let observers = self.gather(Cx::default(), move |node, _| node.observe(key.as_ref()))?;
+        let observers: Vec<_> = observers.into_iter().map(|(_, observer)| observer).collect();
+        let tolerated = observers.len() - self.majority();
+        let all = Observers::new(observers, tolerated);
+        Ok(Box::new(all.map_err(|error| StoreError::new(ErrorKind::Os, format!("cannot start a thread: {error}")))?))
+    }
+
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError> {
+        let clocks = self.gather(cx, |node, _| node.clock(Cx::default()))?;
+        Ok(merge::median(clocks.into_iter().map(|(_, clock)| clock)))
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self
+    }
+
+    fn connections(&self) -> &dyn Connections {
+        self
+    }
+}
+
+impl Admin for Quorum {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+        let impact = "the quorum tolerates fewer further failures: if most of the nodes are down, dlock cannot acquire \
+                      locks, and holders lose their locks";
+        let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &*node.store as &dyn Store).collect();
+        nodes::examine(&stores, silence, impact)
+    }
+
+    fn set_up(&self, _: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
+        self.clock(Cx::default()).map(|_| SetupOutcome::NotNeeded)
+    }
+
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
+        let why = "a quorum cannot delete a key on all nodes at once; it drops a free key after 30 days, and one with a \
+                   schedule or a build number 30 days after 'dlock forget'";
+        Err(StoreError::new(ErrorKind::Unfit, format_args!("{}: {why}", self.info.name)))
     }
 }

@@ -87,7 +87,7 @@ impl Node {
     }
 
     fn timeout_error(&self) -> StoreError {
-        StoreError::new(ErrorKind::Unreachable, format_args!("{}: it did not answer in time", self.store.describe()))
+        StoreError::new(ErrorKind::Unreachable, format_args!("{}: it did not answer in time", self.store.info().name))
     }
 
     /// Lets further requests pass those that wait for an answer, on a new connection. The old thread ends after its queue.
@@ -174,7 +174,7 @@ impl<T: Send + 'static> Round<T> {
                 Ok(node) => asked.push(node),
                 Err(error) => {
                     let error =
-                        StoreError::new(ErrorKind::Os, format_args!("{}: {error}", nodes[index].store.describe()));
+                        StoreError::new(ErrorKind::Os, format_args!("{}: {error}", nodes[index].store.info().name));
                     let _ = sender.send((index, Err(error)));
                 }
             }

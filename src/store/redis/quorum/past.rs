@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
+use super::Quorum;
 use super::node::{Round, timeout_errors};
-use super::{Quorum, Voter};
-use crate::model::{CommandExit, Event, JobNote, Key, LevelId, Record, Terms};
+use crate::model::{CommandExit, Event, Key, LevelId, Record, Terms};
 use crate::os::clock::BootInstant;
-use crate::os::time_limit;
-use crate::store::{Inspected, StoreError};
+use crate::store::{Cx, Edit, Inspected, Query, Store, StoreError};
 
 /// How long a node may take to be read or completed, after the majority has answered.
 const SLOW_NODE: Duration = Duration::from_secs(2);
@@ -22,29 +21,23 @@ impl Quorum {
     /// Completes all nodes, also those that are always too slow to be a part of a majority. Errors are ignored.
     ///
     /// A run calls this at its end, if it has added to the past of its key or was left out because of it.
-    pub(super) fn complete_all_nodes(&self, key: &Key) {
-        let (asked, until) = (key.clone(), BootInstant::now().after(time_limit::shorten(ALL_NODES)));
-        let mut round = self.ask_all(until, move |node, _| node.inspect(&asked));
+    pub(super) fn complete_all_nodes(&self, cx: Cx, key: &Key) {
+        let (asked, until) = (key.clone(), BootInstant::now().after(cx.shorten(ALL_NODES)));
+        let mut round = self.ask_all(until, move |node, _| (node as &dyn Store).inspect(&asked));
         let answers = std::iter::from_fn(|| round.next(until));
         let records: Vec<_> = answers.filter_map(|(index, record)| Some((index, record.ok()?))).collect();
         if records.len() >= self.majority() {
-            self.merge(key, &records);
+            self.merge(cx, key, &records);
         }
     }
 
-    /// Applies a note on all nodes, and returns whether it had an effect.
-    pub(super) fn note_job_on_all(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        let (key, sent) = (key.clone(), note.clone());
-        let ask = move |node: &dyn Voter, within| node.note_job(&key, &sent, within);
-        if let JobNote::Mark(_) | JobNote::Dismiss(_) = note {
-            // Racing clients may each be the first on another node. Then all of them act, rather than none.
-            return Ok(self.gather(within, ask)?.iter().any(|(_, has_effect)| *has_effect));
-        }
-        let until = BootInstant::now().after(within);
-        let mut round = self.ask_all(until, ask);
+    /// Notes the start of an attempt on all nodes, and returns whether a majority has taken it.
+    pub(super) fn note_start(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<bool, StoreError> {
+        let (key, edit, until) = (key.clone(), edit.clone(), BootInstant::now().after(self.time_left(cx)));
+        let mut round = self.ask_all(until, move |node, within| node.edit(Cx::within(within), &key, &edit));
         let (mut noted, mut lost, mut errors) = (0, 0, Vec::new());
         while let Some((index, answer)) = round.next(until) {
-            match answer {
+            match answer.map(|edited| edited.has_effect) {
                 Ok(true) => noted += 1,
                 Ok(false) => lost += 1,
                 Err(error) => errors.push((index, error)),
@@ -62,6 +55,7 @@ impl Quorum {
     /// Users list the keys to complete a node that they have replaced, and that node may be far away.
     pub(super) fn read_slow_nodes(
         &self,
+        cx: Cx,
         keys: &[Key],
         seen: &[(usize, Vec<Inspected>)],
     ) -> Vec<(usize, Vec<Inspected>)> {
@@ -73,8 +67,9 @@ impl Quorum {
             return Vec::new();
         }
         let slow = (0..self.nodes.len()).filter(|index| seen.iter().all(|(other, _)| other != index));
-        let (keys, until) = (keys.to_vec(), BootInstant::now().after(time_limit::shorten(SLOW_NODE)));
-        let mut round = Round::begin(&self.nodes, slow, until, move |node, _| node.inspect_all(&keys));
+        let (keys, until) = (keys.to_vec(), BootInstant::now().after(cx.shorten(SLOW_NODE)));
+        let mut round =
+            Round::begin(&self.nodes, slow, until, move |node, _| node.read(Cx::default(), Query::Records(&keys)));
         // A node that is down cannot be completed now.
         std::iter::from_fn(|| round.next(until)).filter_map(|(index, records)| Some((index, records.ok()?))).collect()
     }
@@ -82,13 +77,13 @@ impl Quorum {
     /// Gives the past in the `merged` record to the nodes that lack a part of it.
     ///
     /// `seen` has the records of the nodes that answered. Errors are ignored: the next reader tries again.
-    pub(super) fn restore_past(&self, merged: &Record, seen: &[(usize, Option<Record>)]) {
+    pub(super) fn restore_past(&self, cx: Cx, merged: &Record, seen: &[(usize, Option<Record>)]) {
         let mut past = merged.clone();
         past.sequence = self.lasting_sequence(merged, seen);
         let blank = Record::new(merged.key.clone());
         let behind = seen.iter().filter(|(_, own)| lacks(own.as_ref().unwrap_or(&blank), &past));
         let behind: Vec<usize> = behind.map(|(index, _)| *index).collect();
-        let until = BootInstant::now().after(time_limit::shorten(SLOW_NODE));
+        let until = BootInstant::now().after(cx.shorten(SLOW_NODE));
         let mut round = Round::begin(&self.nodes, behind, until, move |node, within| node.restore_past(&past, within));
         // The process may exit right after this.
         while round.next(until).is_some() {}

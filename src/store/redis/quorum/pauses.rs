@@ -10,7 +10,7 @@ use super::tally::majority;
 use super::{Quorum, SEND_TIMEOUT};
 use crate::model::{Holder, Key, LeaseId, MAX_INTERVENTIONS, OwnerInfo, Pause, Record, Timestamp, matches};
 use crate::os::clock::BootInstant;
-use crate::store::{Scope, Store as _, StoreError};
+use crate::store::{Connections as _, Cx, Edit, Scope, Store as _, StoreError};
 
 /// A pause that ends sooner than this is not worth a correction. The nodes end it at slightly different times.
 const MIN_LEFT: Duration = Duration::from_secs(1);
@@ -58,15 +58,15 @@ impl Quorum {
     /// Returns the list of pauses, and remembers the nodes that had all of them.
     ///
     /// A node that lacked one is corrected, but only the next read shows that this has worked.
-    pub(super) fn read_pauses(&self) -> Result<Option<Record>, StoreError> {
-        let seen = self.read(&Key::pauses(), self.timeout)?;
+    pub(super) fn read_pauses(&self, cx: Cx) -> Result<Option<Record>, StoreError> {
+        let seen = self.read_nodes(cx, &Key::pauses())?;
         let records: Vec<&Record> = seen.iter().filter_map(|(_, record)| record.as_ref()).collect();
         let pauses = in_force(self.nodes.len(), &records);
         let has_all =
             |own: Option<&Record>| pauses.iter().all(|pause| own.is_some_and(|own| own.hold(pause.lease).is_some()));
         let complete = seen.iter().filter(|(_, own)| has_all(own.as_ref()));
         self.state().nodes_with_pauses = complete.map(|(index, _)| *index).collect();
-        Ok(self.merge(&Key::pauses(), &seen))
+        Ok(self.merge(cx, &Key::pauses(), &seen))
     }
 
     /// Gives the pauses in force to the nodes that lack them, and ends all others.
@@ -95,9 +95,11 @@ impl Quorum {
             }
             let (key, by) = (key.clone(), ended_by(&records, &over));
             rounds.push(Round::begin(&self.nodes, [*index], until, move |node, _| {
-                missing.iter().try_for_each(|pause| node.pause(&key, pause, None))?;
+                for pause in &missing {
+                    node.edit(Cx::default(), &key, &Edit::pause(pause.clone()))?;
+                }
                 if !over.is_empty() {
-                    node.revoke(&key, &over, true, &by)?;
+                    node.edit(Cx::default(), &key, &Edit::resume(over.clone(), by.clone()))?;
                 }
                 Ok(Corrections { has_added: !missing.is_empty(), has_ended: !over.is_empty() })
             }));
@@ -111,23 +113,23 @@ impl Quorum {
     }
 
     /// Corrects all keys that the pauses of the `list` include, after a node has lacked one of them. Errors are ignored.
-    pub(super) fn correct_all_keys(&self, list: &Record) {
-        let mut keys = self.list(Scope::All).map_or_default(|listing| listing.keys);
+    pub(super) fn correct_all_keys(&self, cx: Cx, list: &Record) {
+        let mut keys = self.list(cx, Scope::All, None).map_or_default(|page| page.keys);
         let patterns: Vec<&str> = list.pauses().filter_map(|pause| pause.pause.as_deref()).collect();
         keys.retain(|key| *key != list.key && patterns.iter().any(|pattern| matches(pattern, key)));
-        for record in self.inspect_all(&keys).into_iter().flatten().flatten().flatten() {
+        for record in self.inspect_all(cx, &keys).into_iter().flatten().flatten().flatten() {
             if list.pauses().any(|pause| record.was_resumed(pause.lease)) {
-                self.correct_exceptions(&record.key, list);
+                self.correct_exceptions(cx, &record.key, list);
             }
         }
     }
 
     /// Tells the nodes that have lost it which pauses of the `list` a key was taken out of. Errors are ignored.
-    pub(super) fn correct_exceptions(&self, key: &Key, list: &Record) {
+    pub(super) fn correct_exceptions(&self, cx: Cx, key: &Key, list: &Record) {
         let includes = |pause: &Pause| matches(&pause.pattern, key);
         let pauses: Vec<Pause> =
             list.pauses().filter_map(|pause| pause.as_pause(self.now())).filter(includes).collect();
-        let seen = if pauses.is_empty() { Vec::new() } else { self.read(key, self.timeout).unwrap_or_default() };
+        let seen = if pauses.is_empty() { Vec::new() } else { self.read_nodes(cx, key).unwrap_or_default() };
         let records: Vec<&Record> = seen.iter().filter_map(|(_, record)| record.as_ref()).collect();
         for pause in pauses {
             let latest = records.iter().max_by_key(|record| last_news(record, pause.lease));
@@ -141,7 +143,8 @@ impl Quorum {
             // A node notes only the end of a pause that it has. If this process dies in between, that one ends by itself.
             let pause = Pause { left: MIN_LEFT, ..pause };
             let mut round = Round::begin(&self.nodes, unaware, until, move |node, _| {
-                node.pause(&key, &pause, None).and_then(|()| node.revoke(&key, &[pause.lease], true, &by))
+                node.edit(Cx::default(), &key, &Edit::pause(pause.clone()))?;
+                node.edit(Cx::default(), &key, &Edit::resume(vec![pause.lease], by.clone()))
             });
             while round.next(until).is_some() {}
         }

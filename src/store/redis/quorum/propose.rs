@@ -10,7 +10,7 @@ use crate::model::{
     AcquireRequest, AcquireResult, Fence, Grant, Holder, Key, LevelId, Proposal, Refusal, Released, WaitMode,
 };
 use crate::os::clock::{BootInstant, Deadline};
-use crate::store::{Store as _, StoreError};
+use crate::store::{Connections as _, Cx, StoreError};
 
 /// The longest pause after a vote that has collided with another one, on nodes that are near.
 const SPLIT_PAUSE: Duration = Duration::from_millis(12);
@@ -209,7 +209,7 @@ impl Quorum {
     fn end_stale_pause(&self, key: &Key, level: LevelId, tally: &Tally) -> bool {
         // Another client would take votes that stay during the read for those of a holder.
         self.withdraw_votes(key, level, tally);
-        self.read(key, SEND_TIMEOUT).is_ok_and(|records| self.correct_pauses(key, &records).has_ended)
+        self.read_nodes(Cx::within(SEND_TIMEOUT), key).is_ok_and(|records| self.correct_pauses(key, &records).has_ended)
     }
 
     /// Completes a lease that a majority has granted.
@@ -255,7 +255,7 @@ impl Quorum {
     }
 
     fn fence(&self, key: &Key) -> Result<Fence, StoreError> {
-        Ok(self.inspect(key)?.map_or_else(Fence::default, |record| record.fence))
+        Ok(self.inspect(Cx::default(), key)?.map_or_else(Fence::default, |record| record.fence))
     }
 
     /// Grants a level of a lease to nodes that lost it or never had it.
@@ -264,7 +264,7 @@ impl Quorum {
     pub(super) fn restore(&self, key: &Key, level: LevelId, ttl: Duration, nodes: &[usize]) {
         let within = ttl / 8;
         // If this fails, the next heartbeat comes in time.
-        let Ok(Some(record)) = self.inspect_within(key, within) else { return };
+        let Ok(Some(record)) = self.inspect(Cx::within(within), key) else { return };
         let has_it = |hold: &&Holder| hold.levels.iter().any(|other| other.id == level);
         let Some(hold) = record.holders.iter().find(has_it) else { return };
         if level != hold.lease {

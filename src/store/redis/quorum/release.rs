@@ -7,7 +7,7 @@ use super::past::ALL_NODES;
 use super::{GRACE, Quorum, SEND_TIMEOUT};
 use crate::model::{CommandExit, Key, LevelId, Released};
 use crate::os::clock::BootInstant;
-use crate::store::{StoreError, WaitFor, lock};
+use crate::store::{Cx, StoreError, WaitFor, lock};
 
 /// How often dlock looks whether a node has been sent its request.
 const SEND_CHECK: Duration = Duration::from_millis(2);
@@ -39,7 +39,7 @@ impl Quorum {
                 if let Some(exit) = &mut ending {
                     exit.pauses_seen &= complete.contains(&index);
                 }
-                node.release(&asked, level, ending, within)
+                node.release(Cx::within(within), &asked, level, ending.as_ref())
             })
         };
         let (mut answers, mut errors) = (Vec::new(), Vec::new());
@@ -68,7 +68,7 @@ impl Quorum {
             return Err(self.majority_error(errors));
         }
         if adds_to_past && round.silent.is_empty() {
-            self.complete_all_nodes(key);
+            self.complete_all_nodes(Cx::default(), key);
         }
         let is = |answer: Released| answers.contains(&answer);
         let best =

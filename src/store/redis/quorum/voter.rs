@@ -31,13 +31,9 @@ pub trait Voter: Store {
     fn withdraw(&self, key: &Key, level: LevelId, within: Duration) -> Result<Released, StoreError>;
 
     /// Takes over the successes, the schedule, the attempts and the build number of `past`, as far as they are newer.
-    #[doc(hidden)]
-    #[expect(unused_variables, reason = "a voter of another crate may not know this")]
-    fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError> {
-        Ok(())
-    }
+    fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError>;
 
-    /// Waits like [`Store::await_change`], and returns whether there was a notification before the timeout.
+    /// Waits like [`Store::wait`], and returns whether there was a notification before the timeout.
     ///
     /// # Errors
     /// [`StoreError`]: it is unknown whether anything has changed.

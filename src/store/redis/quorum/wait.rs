@@ -11,7 +11,7 @@ use super::tally::Tally;
 use super::{Quorum, Voter};
 use crate::model::{AcquireResult, Key, LevelId};
 use crate::os::clock::{BootInstant, jitter};
-use crate::store::{ErrorKind, Store as _, StoreError, WaitFor};
+use crate::store::{Cx, ErrorKind, StoreError, WaitFor};
 
 /// The longest sleep without a notification, give or take a quarter. Notifications can get lost.
 const POLL_INTERVAL: Duration = Duration::from_secs(12);
@@ -82,7 +82,10 @@ impl Quorum {
                 break;
             }
             // A node that does not have the current lease offers the key although others have granted it.
-            if self.inspect(&wait.key).is_ok_and(|record| record.is_none_or(|record| record.holders.is_empty())) {
+            if self
+                .inspect(Cx::default(), &wait.key)
+                .is_ok_and(|record| record.is_none_or(|record| record.holders.is_empty()))
+            {
                 pause(OFFER_PAUSE);
                 break;
             }

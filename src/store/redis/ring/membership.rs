@@ -234,7 +234,7 @@ impl Membership {
     /// Returns the error for a request to this node.
     pub(super) fn error(&self, node: &dyn Node) -> StoreError {
         let (kind, message) = self.kind_and_message();
-        StoreError::new(kind, format_args!("{}: {message}", node.describe())).before_anything()
+        StoreError::new(kind, format_args!("{}: {message}", node.info().name)).before_anything()
     }
 
     /// Returns why the node cannot be used with the list of this client.

@@ -11,7 +11,6 @@ mod reconfigure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -23,15 +22,14 @@ use super::doctor::nodes;
 use super::joint_observer::Observers;
 use crate::codes::log_info;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause,
-    Record, RefusedRun, Released, Renewed, Schedule, Timestamp, Unlocked,
+    AcquireRequest, CommandExit, Decision, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Released, Timestamp,
 };
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::redis::fan_out::fan_out;
 use crate::store::{
-    Address, Capabilities, Connections, ErrorKind, Inspected, Listing, Observer, Scope, SetupOutcome, Store,
-    StoreError, StoreUrl, WaitFor, examination,
+    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal,
+    Scope, SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor,
 };
 
 /// Opens the node with a given name, `HOST:PORT`, which need not be in the list.
@@ -46,8 +44,7 @@ const NODE_DOWN: &str = "dlock cannot acquire keys of this node, and stops the c
 
 /// A store that spreads its keys over several nodes.
 pub struct Ring {
-    identity: String,
-    description: String,
+    info: StoreInfo,
     /// The nodes in the order of the URL.
     nodes: Vec<Arc<dyn Node>>,
     list: NodeList,
@@ -62,7 +59,7 @@ impl Ring {
     /// Creates a ring of these nodes, which must have been opened for the list that they form.
     pub fn new(
         identity: String,
-        description: String,
+        name: String,
         nodes: Vec<Arc<dyn Node>>,
         connect: Box<Connect>,
         timeout: Duration,
@@ -70,7 +67,8 @@ impl Ring {
         let names: Vec<String> = nodes.iter().map(|node| node.name().to_owned()).collect();
         let list = NodeList::new(names.iter().map(String::as_str));
         let (hashing, clock_node) = (HashRing::new(&names), AtomicUsize::new(0));
-        Self { identity, description, nodes, list, hashing, connect, timeout, clock_node }
+        let info = StoreInfo { identity, name, capabilities: Capabilities::OF_SERVER };
+        Self { info, nodes, list, hashing, connect, timeout, clock_node }
     }
 
     fn node_of(&self, key: &Key) -> &dyn Node {
@@ -99,20 +97,26 @@ impl Ring {
     ///
     /// Errors are ignored: a lock must not depend on other nodes than its own.
     fn spread_pauses(&self) {
-        let Ok(lists) = self.ask_all(|node| node.inspect(&Key::pauses())) else { return };
+        let Ok(lists) = self.ask_all(|node| inspect(node, Cx::default(), &Key::pauses())) else { return };
         let listed = lists.iter().flatten().flatten().flat_map(Record::pauses);
         let pauses: Vec<Pause> = listed.filter_map(|pause| pause.as_pause(self.now())).collect();
         for (node, _) in self.nodes.iter().zip(&lists).filter(|(_, list)| matches!(list, Ok(None))) {
-            let _ = pauses.iter().try_for_each(|pause| node.pause(&Key::pauses(), pause, None));
+            let _ = pauses
+                .iter()
+                .try_for_each(|pause| node.edit(Cx::default(), &Key::pauses(), &Edit::pause(pause.clone())).map(drop));
         }
     }
 
     /// Takes the id of the ring from a node that has left it, and may join another one. A node that is down keeps it.
     fn take_id_from(&self, name: &str) {
-        let key = Key::store_id(&self.identity);
+        let key = Key::store_id(&self.info.identity);
         let taken = (self.connect)(name, self.timeout).and_then(|node| {
-            let ids: Vec<_> = node.inspect(&key)?.iter().flat_map(Record::pauses).map(|pause| pause.lease).collect();
-            if ids.is_empty() { Ok(()) } else { node.revoke(&key, &ids, true, &OwnerInfo::default()).map(drop) }
+            let record = inspect(&*node, Cx::default(), &key)?;
+            let ids: Vec<_> = record.iter().flat_map(Record::pauses).map(|pause| pause.lease).collect();
+            if !ids.is_empty() {
+                node.edit(Cx::default(), &key, &Edit::resume(ids, OwnerInfo::default()))?;
+            }
+            Ok(())
         });
         if let Err(error) = taken {
             log_info!(NotNotified, "cannot remove the id of the ring from a node that has left it: {error}");
@@ -122,15 +126,16 @@ impl Ring {
     /// Runs a request that may be the first one on a new ring. Installs the node list if it is missing.
     fn change<T>(
         &self,
+        cx: Cx,
         node: &dyn Node,
-        within: Duration,
-        request: impl Fn(&dyn Node, Duration) -> Result<T, StoreError>,
+        request: impl Fn(Cx) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let until = BootInstant::now().after(within);
-        match request(node, within) {
+        let began = BootInstant::now();
+        match request(cx) {
             Err(error) if error.kind() == ErrorKind::Unprepared || self.is_abandoned(node, &error) => {
-                self.install_first(until.left()).map_err(StoreError::before_anything)?;
-                request(node, until.left())
+                let left = cx.or_timeout(self.timeout).rest_since(began).time_left();
+                self.install_first(left).map_err(StoreError::before_anything)?;
+                request(cx.rest_since(began))
             }
             answer => answer,
         }
@@ -165,6 +170,57 @@ impl Ring {
         }
     }
 
+    /// Reads the record of a key from a node.
+    fn inspect_at(&self, cx: Cx, node: &dyn Node, key: &Key) -> Inspected {
+        self.or_if_blank(inspect(node, cx, key), || None)
+    }
+
+    /// Reads the record of a key from its node. Any node has the list of pauses.
+    fn inspect(&self, cx: Cx, key: &Key) -> Inspected {
+        match self.inspect_at(cx, self.node_of(key), key) {
+            Err(error) if *key == Key::pauses() && error.is_temporary() => {
+                self.ask_all(|node| inspect(node, cx, key))?.into_iter().find(Result::is_ok).unwrap_or(Err(error))
+            }
+            inspected => inspected,
+        }
+    }
+
+    /// Reads the copies of a record from all nodes that answer. Fails if none does.
+    fn inspect_copies(&self, cx: Cx, key: &Key) -> Result<Vec<Inspected>, StoreError> {
+        let mut copies = if *key == Key::pauses() {
+            self.ask_all(|node| self.inspect_at(cx, node, key))?
+        } else {
+            // `dlock setup` needs the copies of the id while the nodes still have another list.
+            let names: Vec<&str> = self.list.names().collect();
+            let copies = fan_out(&names, |name| inspect(&*(self.connect)(name, self.timeout)?, cx, key));
+            copies.map_err(|error| os_error("cannot start a thread", &error))?
+        };
+        if copies.iter().any(Result::is_ok) {
+            copies.retain(|copy| !copy.as_ref().is_err_and(StoreError::is_temporary));
+        }
+        copies.into_iter().map(|copy| copy.map(Ok)).collect()
+    }
+
+    /// Reads the records of keys from all their nodes at once.
+    fn inspect_all(&self, cx: Cx, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+        let mut by_node: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for (index, key) in keys.iter().enumerate() {
+            by_node.entry(self.hashing.node_of(key.as_str())).or_default().push(index);
+        }
+        let by_node: Vec<_> = by_node.into_iter().collect();
+        let inspect = |(node, places): &(usize, Vec<usize>)| {
+            let keys: Vec<Key> = places.iter().map(|index| keys[*index].clone()).collect();
+            let inspected = self.nodes[*node].read(cx, Query::Records(&keys));
+            let inspected = self.or_if_blank(inspected, || keys.iter().map(|_| Ok(None)).collect());
+            inspected.unwrap_or_else(|error| keys.iter().map(|_| Err(error.clone())).collect())
+        };
+        let results = fan_out(&by_node, inspect).map_err(|error| os_error("cannot start a thread", &error))?;
+        let places = by_node.iter().flat_map(|(_, places)| places);
+        let mut inspected: Vec<(&usize, Inspected)> = places.zip(results.into_iter().flatten()).collect();
+        inspected.sort_by_key(|(index, _)| **index);
+        Ok(inspected.into_iter().map(|(_, inspected)| inspected).collect())
+    }
+
     /// Checks that a node may be asked for its keys.
     ///
     /// This is so if it belongs to this list, belonged to it until recently, or has never belonged to any.
@@ -188,15 +244,26 @@ fn os_error(what: &str, error: &io::Error) -> StoreError {
     StoreError::new(ErrorKind::Os, format_args!("{what}: {}", crate::os::sys::words(error))).before_anything()
 }
 
-/// Returns the results of the nodes that answer, unless none does.
-fn of_nodes_that_answer(mut results: Vec<Inspected>) -> Result<Vec<Option<Record>>, StoreError> {
-    if results.iter().any(Result::is_ok) {
-        results.retain(|result| !result.as_ref().is_err_and(StoreError::is_temporary));
-    }
-    results.into_iter().collect()
+fn inspect(node: &dyn Store, cx: Cx, key: &Key) -> Inspected {
+    node.read_one(cx, Query::Record(key))
 }
 
 impl Connections for Ring {
+    fn now(&self) -> Timestamp {
+        // A node that has not answered yet returns the default, which is the lowest value.
+        self.nodes.iter().map(|node| node.connections().now()).max().unwrap_or_default()
+    }
+
+    fn use_credentials(&self, url: &StoreUrl) {
+        let StoreUrl::Ring(servers) = url else { return };
+        for node in &self.nodes {
+            let is_this = |address: &&Address| address.identity() == node.info().identity;
+            if let Some(address) = servers.addresses().iter().find(is_this) {
+                node.connections().use_credentials(&StoreUrl::Redis(Box::new(address.clone())));
+            }
+        }
+    }
+
     fn reconnect(&self) {
         self.nodes.iter().for_each(|node| node.connections().reconnect());
     }
@@ -206,164 +273,97 @@ impl Connections for Ring {
     }
 
     fn shard_of(&self, key: &Key) -> Option<String> {
-        Some(self.node_of(key).describe())
+        Some(self.node_of(key).info().name.clone())
     }
 }
 
 impl Store for Ring {
-    fn identity(&self) -> &str {
-        &self.identity
+    fn info(&self) -> &StoreInfo {
+        &self.info
     }
 
-    fn describe(&self) -> String {
-        self.description.clone()
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        let node = self.node_of(key);
+        self.change(cx, node, |cx| node.acquire(cx, key, request))
     }
 
-    fn use_credentials(&self, url: &StoreUrl) {
-        let StoreUrl::Ring(servers) = url else { return };
-        for node in &self.nodes {
-            let is_this = |address: &&Address| address.identity() == node.identity();
-            if let Some(address) = servers.addresses().iter().find(is_this) {
-                node.use_credentials(&StoreUrl::Redis(Box::new(address.clone())));
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        self.node_of(key).renew(cx, key, level, ttl)
+    }
+
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        self.node_of(key).release(cx, key, level, exit)
+    }
+
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        let send = |node: &dyn Node| node.edit(cx, key, edit);
+        let send_first = |node: &dyn Node| self.change(cx, node, |cx| node.edit(cx, key, edit));
+        // Each node has the list of pauses, so that no key depends on another node. A failure does not keep the others from it.
+        let results = match edit {
+            Edit::Revoke { .. } if key.is_on_each_node() => self.ask_all(send)?,
+            Edit::Pause { .. } if key.is_on_each_node() => self.nodes.iter().map(|node| send_first(&**node)).collect(),
+            Edit::RemoveWaiter { .. } | Edit::Pause { .. } | Edit::SetSchedule(_) => {
+                return send_first(self.node_of(key));
             }
-        }
-    }
-
-    fn connections(&self) -> &dyn Connections {
-        self
-    }
-
-    fn capabilities(&self) -> Capabilities {
-        let none =
-            Capabilities { shared: true, slots: true, fifo: true, needs_heartbeat: true, least_ttl: Duration::ZERO };
-        self.nodes.first().map_or(none, |node| node.capabilities())
-    }
-
-    fn acquire(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        self.change(self.node_of(key), within, |node, within| node.acquire(key, ask, within))
-    }
-
-    fn decide(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
-        self.change(self.node_of(key), within, |node, within| node.decide(key, ask, within))
-    }
-
-    fn renew(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {
-        self.node_of(key).renew(key, level, ttl, within)
-    }
-
-    fn release(
-        &self,
-        key: &Key,
-        level: LevelId,
-        ending: Option<CommandExit>,
-        within: Duration,
-    ) -> Result<Released, StoreError> {
-        self.node_of(key).release(key, level, ending, within)
-    }
-
-    fn revoke(&self, key: &Key, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Result<Unlocked, StoreError> {
-        if key.is_on_each_node() {
-            let unlocked = self.ask_all(|node| node.revoke(key, leases, force, by))?;
-            return unlocked.into_iter().reduce(Result::and).unwrap_or_else(|| Ok(Unlocked::default()));
-        }
-        self.node_of(key).revoke(key, leases, force, by)
-    }
-
-    fn remove_waiter(&self, key: &Key, waiter: LeaseId, by: &OwnerInfo) -> Result<bool, StoreError> {
-        self.change(self.node_of(key), self.timeout, |node, _| node.remove_waiter(key, waiter, by))
-    }
-
-    fn pause(&self, key: &Key, pause: &Pause, instead_of: Option<LevelId>) -> Result<(), StoreError> {
-        let request = |node: &dyn Node| self.change(node, self.timeout, |node, _| node.pause(key, pause, instead_of));
-        if !key.is_on_each_node() {
-            return request(self.node_of(key));
-        }
-        // Each node has the list, so that no key depends on another node. A failure does not keep the others from it.
-        self.nodes.iter().map(|node| request(&**node)).fold(Ok(()), Result::and)
-    }
-
-    fn inspect_pauses(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        self.or_if_blank(self.node_of(key).inspect(&Key::pauses()), || None)
-    }
-
-    fn inspect_all_pauses(&self) -> Result<Vec<Record>, StoreError> {
-        let copies = self.ask_all(|node| self.or_if_blank(node.inspect(&Key::pauses()), || None))?;
-        Ok(of_nodes_that_answer(copies)?.into_iter().flatten().collect())
-    }
-
-    fn inspect_copies(&self, key: &Key, beside: Option<&Key>) -> Result<Vec<Option<Record>>, StoreError> {
-        if let Some(beside) = beside {
-            return Ok(vec![self.or_if_blank(self.node_of(beside).inspect(key), || None)?]);
-        }
-        // `dlock setup` needs the copies while the nodes still have another list.
-        let names: Vec<&str> = self.list.names().collect();
-        let copies = fan_out(&names, |name| (self.connect)(name, self.timeout)?.inspect(key));
-        of_nodes_that_answer(copies.map_err(|error| os_error("cannot start a thread", &error))?)
-    }
-
-    fn note_refusal(&self, key: &Key, run: &RefusedRun, within: Duration) -> Result<(), StoreError> {
-        self.node_of(key).note_refusal(key, run, within)
-    }
-
-    fn set_schedule(&self, key: &Key, schedule: &Schedule) -> Result<(), StoreError> {
-        self.change(self.node_of(key), self.timeout, |node, _| node.set_schedule(key, schedule))
-    }
-
-    fn note_job(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, StoreError> {
-        self.node_of(key).note_job(key, note, within)
-    }
-
-    fn forget(&self, key: &Key, state: Forgotten) -> Result<bool, StoreError> {
-        self.node_of(key).forget(key, state)
-    }
-
-    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
-        Ok(Duration::ZERO)
-    }
-
-    fn delete_if(&self, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
-        self.node_of(key).delete_if(key, is_unused)
-    }
-
-    fn inspect(&self, key: &Key) -> Result<Option<Record>, StoreError> {
-        let inspected = self.or_if_blank(self.node_of(key).inspect(key), || None);
-        match inspected {
-            Err(error) if *key == Key::pauses() && error.is_temporary() => {
-                self.ask_all(|node| node.inspect(key))?.into_iter().find(Result::is_ok).unwrap_or(Err(error))
-            }
-            inspected => inspected,
-        }
-    }
-
-    fn now(&self) -> Timestamp {
-        // A node that has not answered yet returns the default, which is the lowest value.
-        self.nodes.iter().map(|node| node.now()).max().unwrap_or_default()
-    }
-
-    fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
-        let mut by_node: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        for (index, key) in keys.iter().enumerate() {
-            by_node.entry(self.hashing.node_of(key.as_str())).or_default().push(index);
-        }
-        let by_node: Vec<_> = by_node.into_iter().collect();
-        let inspect = |(node, places): &(usize, Vec<usize>)| {
-            let keys: Vec<Key> = places.iter().map(|index| keys[*index].clone()).collect();
-            let inspected = self.nodes[*node].inspect_all(&keys);
-            let inspected = self.or_if_blank(inspected, || keys.iter().map(|_| Ok(None)).collect());
-            inspected.unwrap_or_else(|error| keys.iter().map(|_| Err(error.clone())).collect())
+            _ => return send(self.node_of(key)),
         };
-        let results = fan_out(&by_node, inspect).map_err(|error| os_error("cannot start a thread", &error))?;
-        let places = by_node.iter().flat_map(|(_, places)| places);
-        let mut inspected: Vec<(&usize, Inspected)> = places.zip(results.into_iter().flatten()).collect();
-        inspected.sort_by_key(|(index, _)| **index);
-        Ok(inspected.into_iter().map(|(_, inspected)| inspected).collect())
+        results.into_iter().fold(Ok(Edited::default()), Result::and)
     }
 
-    fn ask_clock(&self) -> Result<Timestamp, StoreError> {
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        let record = match query {
+            Query::Records(keys) => return self.inspect_all(cx, keys),
+            Query::Copies { key, beside: None } => return self.inspect_copies(cx, key),
+            Query::Copies { key, beside: Some(beside) } => self.inspect_at(cx, self.node_of(beside), key)?,
+            Query::Record(key) | Query::Head(key) => self.inspect(cx, key)?,
+        };
+        Ok(vec![Ok(record)])
+    }
+
+    fn list(&self, cx: Cx, scope: Scope, _: Option<&str>) -> Result<Page, StoreError> {
+        let listed = self.ask_all(|node| self.check_readable(node).and_then(|()| node.list(cx, scope, None)))?;
+        let mut page = Page::only(scope);
+        for (index, listed) in listed.into_iter().enumerate() {
+            match listed {
+                Ok(mut part) => {
+                    // A node may still have old records of keys that moved away. Their current state is on another
+                    // node.
+                    part.keys.retain(|key| self.hashing.node_of(key.as_str()) == index);
+                    page.merge(part);
+                }
+                Err(error) if error.is_temporary() => page.miss(error),
+                Err(error) => return Err(error),
+            }
+        }
+        match page.unseen.first() {
+            Some(error) if page.unseen.len() == self.nodes.len() => return Err(error.clone()),
+            _ => page.keys.sort_unstable(),
+        }
+        Ok(page)
+    }
+
+    fn delete_if(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.node_of(key).delete_if(cx, key, is_unused)
+    }
+
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        self.node_of(key).wait(key, watch, timeout)
+    }
+
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
+        if let Some(key) = key {
+            return self.node_of(key).observe(Some(key));
+        }
+        let observers = self.ask_all(|node| self.check_readable(node).and_then(|()| node.observe(None)))?;
+        let all = Observers::new(observers.into_iter().collect::<Result<_, _>>()?, 0);
+        Ok(Box::new(all.map_err(|error| os_error("cannot start a thread", &error))?))
+    }
+
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError> {
         let mut failed = None;
         for _ in 0..self.nodes.len() {
             let first = self.clock_node.load(Ordering::Relaxed);
-            match self.nodes[first % self.nodes.len()].ask_clock() {
+            match self.nodes[first % self.nodes.len()].clock(cx) {
                 Ok(now) => return Ok(now),
                 Err(error) => failed = Some(error),
             }
@@ -373,14 +373,22 @@ impl Store for Ring {
         Err(failed.unwrap_or_else(|| StoreError::new(ErrorKind::Unfit, "the ring has no nodes")))
     }
 
-    fn examine(&self, silence: Duration) -> Result<examination::Diagnosis, StoreError> {
-        self.run_doctor(silence).map(examination::Diagnosis::of)
+    fn admin(&self) -> &dyn Admin {
+        self
     }
 
-    fn run_doctor(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
+    fn connections(&self) -> &dyn Connections {
+        self
+    }
+}
+
+impl Admin for Ring {
+    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &**node as &dyn Store).collect();
         let mut found = nodes::examine(&stores, silence, NODE_DOWN)?;
-        for reply in self.ask_all(|node| Ok::<_, StoreError>((node.describe(), node.step(Step::Look)?.roll)))? {
+        for reply in
+            self.ask_all(|node| Ok::<_, StoreError>((node.info().name.clone(), node.step(Step::Look)?.roll)))?
+        {
             // The findings have the nodes that do not answer already.
             let Ok((name, membership)) = reply else { continue };
             if membership.open() != Some(&self.list.stamp()) {
@@ -407,43 +415,7 @@ impl Store for Ring {
         })
     }
 
-    fn list(&self, scope: Scope) -> Result<Listing, StoreError> {
-        let listed = self.ask_all(|node| self.check_readable(node).and_then(|()| node.list(scope)))?;
-        let mut listing = Listing::default();
-        for (index, listed) in listed.into_iter().enumerate() {
-            match listed {
-                Ok(mut part) => {
-                    // A node may still have old records of keys that moved away. Their current state is on another
-                    // node.
-                    part.keys.retain(|key| self.hashing.node_of(key.as_str()) == index);
-                    listing.keys.extend(part.keys);
-                    part.unseen.into_iter().for_each(|error| listing.miss(error));
-                }
-                Err(error) if error.is_temporary() => listing.miss(error),
-                Err(error) => return Err(error),
-            }
-        }
-        match listing.unseen.first() {
-            Some(error) if listing.unseen.len() == self.nodes.len() => return Err(error.clone()),
-            _ => listing.keys.sort_unstable(),
-        }
-        Ok(listing)
-    }
-
-    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
-        if let Some(key) = key {
-            return self.node_of(key).observe(Some(key));
-        }
-        let observers = self.ask_all(|node| self.check_readable(node).and_then(|()| node.observe(None)))?;
-        let all = Observers::new(observers.into_iter().collect::<Result<_, _>>()?, 0);
-        Ok(Box::new(all.map_err(|error| os_error("cannot start a thread", &error))?))
-    }
-
-    fn await_change(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
-        self.node_of(key).await_change(key, watch, timeout)
-    }
-
-    fn sign_of_life(&self, level: LevelId) -> Result<Option<OwnedFd>, StoreError> {
-        self.nodes.first().map_or(Ok(None), |node| node.sign_of_life(level))
+    fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {
+        Ok(Duration::ZERO)
     }
 }

@@ -25,7 +25,7 @@ use super::hash_ring::HashRing;
 use super::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
 use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
-use crate::store::{ErrorKind, Scope, StoreError};
+use crate::store::{Cx, ErrorKind, Query, Scope, StoreError};
 
 /// How often the client that installs a list sends [`Step::Keep`] while it waits.
 const KEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -137,7 +137,7 @@ impl<'a> Reconfiguration<'a> {
         let message = format!(
             "{error}; clients may hold keys there: if the node is lost for good, start an empty server in its place"
         );
-        StoreError { words: message, ..error }
+        StoreError { message, ..error }
     }
 
     /// Closes all nodes of the list and of all lists that these know.
@@ -196,10 +196,10 @@ impl<'a> Reconfiguration<'a> {
             for name in self.closed.keys() {
                 let node = &self.nodes[name];
                 send_keep(&**node, &self.client)?;
-                let mut keys = assignment.elsewhere(node.list(Scope::Live)?.keys, name);
+                let mut keys = assignment.elsewhere(node.list(Cx::default(), Scope::Live, None)?.keys, name);
                 // The loops add their entries again.
                 keys.retain(|key| !key.is_of_hosts());
-                for record in node.inspect_all(&keys)? {
+                for record in node.read(Cx::default(), Query::Records(&keys))? {
                     held.extend(record?.filter(|record| !record.holders.is_empty()).map(|record| record.key));
                 }
             }
@@ -223,7 +223,8 @@ impl<'a> Reconfiguration<'a> {
                 continue;
             }
             let node = &self.nodes[name];
-            for batch in assignment.elsewhere(node.list(Scope::All)?.keys, name).chunks(BATCH_SIZE) {
+            for batch in assignment.elsewhere(node.list(Cx::default(), Scope::All, None)?.keys, name).chunks(BATCH_SIZE)
+            {
                 for closed in self.closed.keys() {
                     send_keep(&*self.nodes[closed], &self.client)?;
                 }
@@ -307,6 +308,6 @@ fn take_step(node: &dyn Node, step: Step) -> Result<(), StoreError> {
 fn busy_error(node: &dyn Node) -> StoreError {
     StoreError::new(
         ErrorKind::Unreachable,
-        format_args!("{}: another 'dlock setup' is running, or was interrupted just now", node.describe()),
+        format_args!("{}: another 'dlock setup' is running, or was interrupted just now", node.info().name),
     )
 }

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use dlock::store::{MysqlAddress, MysqlBackend, PostgresAddress, PostgresBackend, RecordStore};
+use dlock::store::{MysqlAddress, MysqlBackend, PostgresAddress, PostgresBackend};
 
 use super::{await_renewal, shared_store};
 use crate::model::lock_rules::differential::{WITHIN, changes_once_after_a_stop};
@@ -23,11 +23,11 @@ fn a_long_queue_in_a_table_agrees_with_the_model(kind: &str) {
     let Some(store) = shared_store(kind) else { return };
     store.run(&["setup"]).store_id();
     if kind == "mysql" {
-        let connect = || RecordStore::new(mysql_backend(&store));
+        let connect = || mysql_backend(&store);
         let forget = || drop(store.mysql_sql("DELETE FROM $T; DELETE FROM $T_life"));
         long_queue::agree(&connect, MysqlBackend::set_clock, Clients::Shared, &forget);
     } else {
-        let connect = || RecordStore::new(postgres_backend(&store));
+        let connect = || postgres_backend(&store);
         let forget = || drop(store.sql("DELETE FROM TABLE; DELETE FROM TABLE_life"));
         long_queue::agree(&connect, PostgresBackend::set_clock, Clients::Shared, &forget);
     }
