@@ -2,7 +2,7 @@
 //!
 //! `registration.rs` has decided what a change of the schedule means, so this file needs no earlier schedule.
 
-use super::{Calendar, JobState, Success, older_schedule};
+use super::{Calendar, JobState, Success};
 use crate::model::{Schedule, Timestamp};
 
 /// The times that need a success: the `first` one, and each time of the stored schedule `from` a time on.
@@ -68,7 +68,7 @@ impl JobState<'_> {
         if self.is_far_ahead(schedule.at) {
             return self.due_despite_wrong_clock(schedule).map(Backlog::since);
         }
-        let Some(from) = schedule.counts_from() else { return Some(older_schedule::backlog(self, schedule)) };
+        let Some(from) = schedule.counts_from() else { return Some(self.legacy_backlog(schedule)) };
         let stored = Backlog { first: schedule.due, from };
         let Some(Success { end, occurrence: done }) = self.success() else { return Some(stored) };
         if done.time >= from {

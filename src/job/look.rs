@@ -103,7 +103,7 @@ impl Situation<'_> {
             (_, Some(lost)) if lost.time == self.time => lost,
             _ => return None,
         };
-        let is_forgotten = self.job.record.forgotten.is_some_and(|forgotten| lost.fence <= forgotten.fence);
+        let is_forgotten = self.job.record.has_forgotten(lost.fence);
         let notice = if lost.is_lost || is_forgotten { None } else { Some(Notice::Lost(self.time)) };
         let finding = Finding { lost: Some(Seen { is_lost: true, ..lost }), next_look: None, ..self.finding };
         Some(self.store(self.future_schedule(), finding, notice))

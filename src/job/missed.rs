@@ -191,7 +191,7 @@ fn gaps_at_change(
 
 /// Returns the spans between the successes in the events, if both of their ends belong to this `calendar`.
 fn gaps_between_successes(job: JobState, calendar: &Calendar) -> Vec<Range<Timestamp>> {
-    let first = job.record.events.iter().find_map(occurrence_of);
+    let first = job.record.events.iter().find_map(Event::occurrence);
     let mut open = first.filter(|first| calendar.has(*first)).map(|first| first.time);
     let mut gaps = Vec::new();
     for done in successes(job) {
@@ -205,7 +205,7 @@ fn gaps_between_successes(job: JobState, calendar: &Calendar) -> Vec<Range<Times
 /// Returns the scheduled times of the successes in the events, oldest first.
 fn successes(job: JobState) -> Vec<Occurrence> {
     let ends = job.record.events.iter().filter(|event| event.ends_attempt() && event.is_success());
-    let mut successes: Vec<Occurrence> = ends.filter_map(occurrence_of).collect();
+    let mut successes: Vec<Occurrence> = ends.filter_map(Event::occurrence).collect();
     successes.retain(|done| !job.is_far_ahead(done.time));
     successes.sort_by_key(|done| done.time);
     successes
@@ -213,10 +213,6 @@ fn successes(job: JobState) -> Vec<Occurrence> {
 
 fn earlier_of(job: JobState<'_>) -> Option<&EarlierSchedule> {
     job.schedule()?.earlier.as_deref()
-}
-
-fn occurrence_of(end: &Event) -> Option<Occurrence> {
-    end.occurrence()
 }
 
 /// Returns the end of the open times that count as missed.

@@ -50,12 +50,11 @@ impl Sent {
     pub(super) fn of(job: JobState) -> Self {
         let moment = |name| Timestamp::from_micros(job.record.rank_of(name).unwrap_or_default());
         let at = moment(MarkName::AlarmAt);
-        // Version 0.6.0 does not note the failure of its alarm.
-        let earlier_failure = job.due_failure().filter(|end| end.at <= at).map(|end| end.fence);
+        let failure = job.record.rank_of(MarkName::AlarmAfter).map(Fence).or_else(|| job.failure_before_alarm(at));
         let stored = Self {
             at,
             time: moment(MarkName::AlarmFor),
-            failure: job.record.rank_of(MarkName::AlarmAfter).map(Fence).or(earlier_failure).unwrap_or_default(),
+            failure: failure.unwrap_or_default(),
             reminded: moment(MarkName::Reminded),
             promised: moment(MarkName::RecoveryPromised),
             closed: moment(MarkName::AlarmClosed),

@@ -23,7 +23,7 @@ pub(crate) enum Standing {
 }
 
 impl Standing {
-    /// Returns whether the job is in trouble.
+    /// Returns whether the job is not doing its work.
     pub(crate) const fn needs_attention(self) -> bool {
         matches!(self, Self::Overdue | Self::Failed | Self::Skipped)
     }

@@ -77,9 +77,7 @@ impl<'a> JobState<'a> {
     /// Returns the starts of the command, unless they are forgotten or come from a wrong clock.
     pub(crate) fn starts(self) -> Option<&'a Starts> {
         let starts = self.record.starts.as_deref()?;
-        // Version 0.3.0 leaves them in the record when it forgets the key.
-        let is_forgotten = self.record.forgotten.is_some_and(|forgotten| starts.fence <= forgotten.fence);
-        if is_forgotten || self.is_far_ahead(starts.time) {
+        if self.record.has_forgotten(starts.fence) || self.is_far_ahead(starts.time) {
             return None;
         }
         Some(starts)
@@ -130,9 +128,7 @@ impl<'a> JobState<'a> {
         let Some(starts) = self.open_starts().filter(|starts| starts.was_overdue && time <= starts.time) else {
             return false;
         };
-        // Version 0.6.0 also sets the flag for a time that has passed during a success.
-        let is_first = time == starts.time && self.last_failure().is_none() && self.first_undismissed() < Some(time);
-        self.due() == Some(time) && !is_first
+        self.due() == Some(time) && !self.is_wrongly_overdue(starts, time)
     }
 
     /// Returns whether the limits of the schedule allow no further start for a time without a success.
@@ -170,7 +166,7 @@ impl<'a> JobState<'a> {
     /// Returns the end of the last scheduled run, unless that has succeeded.
     pub(crate) fn last_failure(self) -> Option<&'a Event> {
         let succeeded = self.success().map(|success| success.end.fence);
-        self.last_end().filter(|end| !end.is_success() && Some(end.fence) > succeeded)
+        self.record.end_of_last_attempt().filter(|end| !end.is_success() && Some(end.fence) > succeeded)
     }
 
     /// Returns [`Self::last_failure`] unless it is dismissed, or from before the job was due.
@@ -185,7 +181,7 @@ impl<'a> JobState<'a> {
         if let Some(holder) = self.running_attempt() {
             return Some(Attempt::Running(holder));
         }
-        let ended = self.last_end();
+        let ended = self.record.end_of_last_attempt();
         // A run says more than the refusals that it has caused.
         let has_failed = self.last_failure().is_some();
         let is_effect = |run: &RefusedRun| run.skip_reason() == SkipReason::Cooling || has_failed && !run.is_setback();
@@ -194,12 +190,6 @@ impl<'a> JobState<'a> {
             Some(run) => Some(Attempt::Refused(run)),
             None => ended.map(Attempt::Ended),
         }
-    }
-
-    /// Returns the end of the last scheduled run. Older versions note an expiry only in the events.
-    pub(super) fn last_end(self) -> Option<&'a Event> {
-        let ends = self.record.events.iter().filter(|event| event.ends_attempt());
-        ends.chain(self.record.attempt.as_deref()).max_by_key(|event| event.fence)
     }
 
     /// Returns the end of the last run that had a command for this key. With a schedule, only scheduled runs count.
@@ -222,9 +212,7 @@ impl<'a> JobState<'a> {
     fn last_run_before_events(self) -> Option<Event> {
         let record = self.record;
         let failure = record.tally().and_then(|tally| Some(tally.failures.last()?.to_event()));
-        // Version 0.5.0 also counts the lost lease of a script, which is no job.
-        let is_run = |end: &Event| end.ending.is_some() || record.last_success().is_some();
-        let failure = failure.filter(|end| is_run(end) && Some(end.at) > record.secondary_success);
+        let failure = failure.filter(|end| !self.may_be_of_script(end) && Some(end.at) > record.secondary_success);
         failure.into_iter().chain(record.last_success().cloned()).max_by_key(|end| end.at)
     }
 

@@ -60,7 +60,6 @@ impl<'a> Turn<'a> {
 
     /// Returns whether an attempt was for the present time. If its host has died, its end does not name that time.
     fn is_present(self, end: &Event) -> bool {
-        let occurrence = end.occurrence();
-        occurrence.map_or(end.began(), |occurrence| occurrence.time) >= self.since
+        end.occurrence().map_or(end.began(), |occurrence| occurrence.time) >= self.since
     }
 }

@@ -12,9 +12,9 @@ pub struct Dismissed {
     pub(crate) until: Timestamp,
     /// The last dismissals, oldest first.
     pub(crate) history: Vec<Dismissal>,
-    /// A copy of the record's field. Older versions leave the dismissals in the record when they forget the key.
+    /// A copy of the record's field; see [`Record::dismissals`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    forgotten: Option<Forgotten>,
+    pub(super) forgotten: Option<Forgotten>,
     #[serde(flatten)]
     unknown: Unknown,
 }
@@ -32,11 +32,6 @@ pub(crate) struct Dismissal {
 }
 
 impl Record {
-    /// Returns the dismissals since the key was last forgotten.
-    pub(crate) fn dismissals(&self) -> Option<&Dismissed> {
-        self.dismissed.as_deref().filter(|dismissed| dismissed.forgotten >= self.forgotten)
-    }
-
     /// Returns the dismissals with a further one, which gives up the times `until` a moment.
     pub(crate) fn further_dismissal(&self, until: Timestamp, now: Timestamp, by: &OwnerInfo) -> Dismissed {
         let known = self.dismissals().cloned();

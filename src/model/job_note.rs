@@ -60,14 +60,6 @@ pub enum JobNote {
     Dismiss(Dismissed),
 }
 
-impl Starts {
-    /// Returns the scheduled time between its neighbours, or `None` if version 0.4.0 has stored the time.
-    pub(crate) fn neighbours(&self) -> Option<Neighbours> {
-        // That version keeps the field of an earlier time.
-        self.between.filter(|neighbours| neighbours.occurrence.time == self.time)
-    }
-}
-
 impl Record {
     /// Applies a note, and returns whether it had an effect.
     #[doc(hidden)]

@@ -14,7 +14,9 @@ const TRIAL_PREFIX: &str = "dlock:doctor:";
 
 const ALARM_PREFIX: &str = "dlock:alarm:";
 
-/// The key of a group of hosts looks like that of an alarm, which version 0.6.0 hides. The number of an alarm has no leading zero.
+/// The key of a group of hosts has the form of the key of an alarm, whose number has no leading zero.
+///
+/// Version 0.7.0 looks for the loops of a group under this name, so it must stay.
 const HOSTS_PREFIX: &str = "dlock:alarm:0";
 
 /// The name of a lock: 1 to 200 bytes of UTF-8 without control characters and without whitespace at either end.

@@ -28,9 +28,8 @@ impl Record {
     /// Returns whether these terms are those of a run whose owner has acquired the key, and no longer has that lease.
     pub(crate) fn has_ended_for(&self, terms: &Terms) -> bool {
         let Some(name) = terms.owner.as_deref().filter(|_| terms.is_step()) else { return false };
-        // An older version leaves the owners in the record when it forgets the key.
-        let counts = |owner: &KnownOwner| self.forgotten.is_none_or(|forgotten| owner.fence > forgotten.fence);
-        self.owners.iter().any(|owner| owner.name == name && counts(owner)) && !self.is_held_for(terms)
+        let is_known = self.owners.iter().any(|owner| owner.name == name && !self.has_forgotten(owner.fence));
+        is_known && !self.is_held_for(terms)
     }
 
     /// Returns whether the owner in these terms has a lease of `dlock acquire`.

@@ -91,7 +91,7 @@ impl Rest {
 
 /// Returns the record with the first waiters, and the others. Returns `None` if the queue is short.
 ///
-/// The rest is not even scanned. If the queue is not the last field, as in records of version e6c9f06, the result is no
+/// The rest is not even scanned. If the queue is not the last field, as in records of version 0.1.0, the result is no
 /// valid record.
 fn split(bytes: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut end = queue_start(bytes)?;
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_version_e6c9f06_is_parsed_as_a_whole() {
+    fn a_record_of_version_0_1_0_is_parsed_as_a_whole() {
         let whole = with_waiters(200);
         let mut text = String::from_utf8(whole.encode()).expect("JSON");
         let queue = text.split_off(text.find(r#","queue":["#).expect("it is there"));

@@ -58,8 +58,8 @@ pub(crate) enum MarkName<'a> {
     EmptiedOutput,
     /// The same for all other hosts.
     EmptiedFile,
-    /// The number 1, once a run has warned of the slip with this checksum.
-    Slip(u32),
+    /// The number 1, once a run has warned of the lint with this checksum.
+    Lint(u32),
 }
 
 impl MarkName<'_> {
@@ -90,7 +90,7 @@ impl fmt::Display for MarkName<'_> {
             Self::OtherCommand => f.write_str("other program"),
             Self::EmptiedOutput => f.write_str("emptied output"),
             Self::EmptiedFile => f.write_str("emptied file"),
-            Self::Slip(checksum) => write!(f, "slip {checksum:08x}"),
+            Self::Lint(checksum) => write!(f, "slip {checksum:08x}"),
         }
     }
 }

@@ -17,6 +17,7 @@ mod job_note;
 mod key;
 mod known_owners;
 mod lazy;
+mod legacy;
 mod lock;
 mod long_queue;
 mod mark;

@@ -32,8 +32,7 @@ impl Event {
         let result = match (&self.kind, &self.ending) {
             (EventKind::Expired | EventKind::Evicted, _) => RunResult::Lost,
             (_, None) => return None,
-            // Only these tell a resource in the leases of version 0.5.0.
-            (_, Some(CommandExit { also: true, .. } | CommandExit { exit: None, signal: None, .. })) => RunResult::Held,
+            (_, Some(ending)) if ending.is_of_resource() => RunResult::Held,
             (_, Some(CommandExit { exit: Some(EXIT_OF_LOSS), .. })) => RunResult::Lost,
             (_, Some(ending)) if ending.is_success() => RunResult::Ok,
             (_, Some(_)) => RunResult::Failed,

@@ -109,12 +109,12 @@ pub struct Waiter {
     pub offered_at: Option<Timestamp>,
     /// The process and the user that wait.
     pub info: Lazy<OwnerInfo>,
-    /// Whether the waiter can learn of its turn in a way that version 0.1.0 does not know. The way depends on the store:
+    /// Whether the waiter needs no usual notification of its turn. The meaning depends on the store:
     ///
     /// - etcd: the waiter reads the record from the offer of the key, so an offer to it may contain the record.
     /// - PostgreSQL: the waiter polls the record while a very long queue moves quickly, so it needs no notification then.
     ///
-    /// Other stores do not set it. Both meanings share one field, because released versions read it under this name.
+    /// Other stores do not set it. Version 0.7.0 reads both meanings under this name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_offer: bool,
     #[serde(flatten)]

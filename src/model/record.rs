@@ -2,9 +2,9 @@
 //!
 //! Different versions of dlock share a store while a fleet is upgraded. The format therefore has these rules:
 //!
-//! - Commit e6c9f06 and all later versions can read layout 1.
+//! - All versions can read layout 1.
 //! - New facts go into new fields. Older versions ignore these fields, but keep them. No field changes its name or
-//!   meaning.
+//!   meaning. `legacy.rs` tells whether such a field is out of date.
 //! - A record with a higher layout ends every run of an older version that reads it. A version may read a new layout,
 //!   but it must not write it before an administrator has run `dlock setup`. That command first says what the new
 //!   layout does to older versions.
@@ -59,7 +59,7 @@ pub struct Record {
     /// The runs of the last hours and days; see [`Record::tally`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) tally: Option<Lazy<Tally>>,
-    /// The release of the last job that succeeded. Older versions keep it, but only note their own in `events`.
+    /// The release of the last job that succeeded; see [`Record::last_success`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) success: Option<Box<Event>>,
     /// When a command that was not the key's job last succeeded.

@@ -30,7 +30,7 @@ pub struct Schedule {
     pub(crate) at: Timestamp,
     /// The host that stored it.
     pub(crate) host: String,
-    /// The same as `at`, if only runs by hand have stored a schedule. Older versions keep it when they change `at`.
+    /// The same as `at`, if only runs by hand have stored a schedule; see [`Self::is_by_hand`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) by_hand_at: Option<Timestamp>,
     /// The schedule before this one. It stays through further changes while the job has not succeeded for its times.
@@ -48,21 +48,6 @@ pub(crate) struct FirstTime {
     pub(crate) time: Timestamp,
     /// A copy of [`Schedule::at`]. Older versions keep it when they store another schedule.
     pub(crate) at: Timestamp,
-}
-
-impl Schedule {
-    /// Returns the first time of this schedule that gets a run of its own. It is never before `due`.
-    ///
-    /// Returns `None` if a version before 0.7.0 has stored the schedule.
-    pub(crate) fn counts_from(&self) -> Option<Timestamp> {
-        let from = self.from?;
-        (from.at == self.at && from.time >= self.due).then_some(from.time)
-    }
-
-    /// Returns whether only runs by hand have stored a schedule. The crontabs may then use another store.
-    pub(crate) fn is_by_hand(&self) -> bool {
-        self.by_hand_at == Some(self.at)
-    }
 }
 
 /// A schedule that was replaced. It tells when that was, and which times the job has missed before.

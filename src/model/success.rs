@@ -7,14 +7,6 @@ use super::record::Record;
 use super::{LeaseId, LevelId, Mode, SkipReason, Timestamp};
 
 impl Record {
-    /// Returns the release of the last job that succeeded.
-    #[must_use]
-    pub fn last_success(&self) -> Option<&Event> {
-        let released = self.events.iter().filter(|event| event.is_success());
-        // Fences rise, even if the clock is set back.
-        released.chain(self.success.as_deref()).max_by_key(|event| event.fence)
-    }
-
     /// Returns whether a run that the record still knows has depended on an earlier success, as with `--once-per`.
     pub(crate) fn has_used_once_per(&self) -> bool {
         let kept = [self.attempt.as_deref(), self.success.as_deref()].into_iter().flatten();

@@ -174,10 +174,9 @@ impl Record {
         self.counters.grants.saturating_sub(held as u64)
     }
 
-    /// Returns the stored tally, unless it is damaged or an older version has forgotten the key since.
+    /// Returns the stored tally, unless it is damaged or forgotten.
     fn valid_tally(&self) -> Option<&Tally> {
-        let forgotten = self.forgotten.map_or_default(|forgotten| forgotten.fence);
-        self.tally.as_deref().filter(|tally| tally.fence > forgotten)
+        self.tally.as_deref().filter(|tally| !tally.fence.is_none() && !self.has_forgotten(tally.fence))
     }
 
     /// Returns the tally, in which the time since its last change is partly known if leases have ended without it.

@@ -37,7 +37,7 @@ pub(crate) fn show_once(lints: Vec<Lint>, key: &Key, preparation: &mut Preparati
 fn raise_marks(lints: &[Lint], key: &Key, store: &dyn Store, cx: Cx) -> Result<Vec<Lint>, StoreError> {
     let record = store.read_one(cx, Query::Head(key))?;
     let is_new = |lint: &&Lint| {
-        let mark = MarkName::Slip(crc32fast::hash(lint.subject.as_bytes())).at(1);
+        let mark = MarkName::Lint(crc32fast::hash(lint.subject.as_bytes())).at(1);
         if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
             return false;
         }

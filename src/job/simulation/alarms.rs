@@ -120,7 +120,7 @@ impl Watching {
             ("alarm-after", text) => self.rule.after = span(text),
             ("max-run", text) => script.max_run = Some(span(text)),
             ("drop", "marks") => {
-                (0..16).for_each(|host| assert!(script.store.record.raise(&MarkName::Slip(host).at(1))));
+                (0..16).for_each(|host| assert!(script.store.record.raise(&MarkName::Lint(host).at(1))));
             }
             ("old", "alarm") => {
                 script.step("alarm 01T03:00");

@@ -11,7 +11,7 @@ struct Life {
     /// The job may start only for later times: it has succeeded, or a user has dismissed it.
     settled_until: Timestamp,
     /// Whether a time has failed or passed unseen since then.
-    has_trouble: bool,
+    has_setback: bool,
 }
 
 impl Life {
@@ -43,29 +43,29 @@ impl Life {
             (3, _) => {
                 self.step("dismiss");
                 self.settled_until = self.settled_until.max(self.script.job().dismissed_until().unwrap_or_default());
-                self.has_trouble = false;
+                self.has_setback = false;
             }
             (4, _) => self.script.store.advance(now.after(dice.up_to(next.since(now)))),
             (5 | 6, Some((_, run, _))) => {
                 self.step("succeed");
                 self.settled_until = self.settled_until.max(run.time);
-                self.has_trouble &= run.next <= now || !self.script.calendar.has(run);
+                self.has_setback &= run.next <= now || !self.script.calendar.has(run);
             }
             (7, Some((_, run, _))) => {
                 self.step("fail");
-                self.has_trouble |= run.time > self.settled_until;
+                self.has_setback |= run.time > self.settled_until;
             }
             (8, None) => {
                 self.script.store.advance(next.after(MINUTE * 11));
                 self.step("restart");
-                self.has_trouble = true;
+                self.has_setback = true;
             }
             _ => self.script.store.advance(next),
         }
         self.work();
         if let Some((_, run, _)) = self.script.attempt {
             // The attempt has kept a later time out.
-            self.has_trouble |= self.script.calendar.next_after(now.max(run.time)) <= Some(self.script.store.now);
+            self.has_setback |= self.script.calendar.next_after(now.max(run.time)) <= Some(self.script.store.now);
         }
     }
 }
@@ -78,13 +78,13 @@ fn a_settled_time_neither_starts_nor_is_due_through_many_edits() {
             script: Script::play("look"),
             steps: Vec::new(),
             settled_until: Timestamp::default(),
-            has_trouble: false,
+            has_setback: false,
         };
         for _ in 0..40 {
             life.go_on(&mut dice);
             let job = life.script.job();
             assert!(job.due() > Some(life.settled_until), "a settled time is due: {:#?}", life.steps);
-            let has_reason = life.has_trouble || life.script.attempt.is_some();
+            let has_reason = life.has_setback || life.script.attempt.is_some();
             assert!(has_reason || !job.with_grace(MINUTE).is_overdue(), "the job is overdue: {:#?}", life.steps);
         }
     }

@@ -112,7 +112,7 @@ impl Month {
             month.add_lives(dice, host);
         }
         month.incidents.sort_by_key(|incident| incident.at);
-        month.add_troubles_of_store(dice);
+        month.add_faults_of_store(dice);
         month.alarm.grace = dice.pick(&[GRACE, GRACE, MINUTE * 2, MINUTE * 20, HOUR * 5]);
         // A copy of the dice leaves the attempts as they are in the months that have shown faults.
         let mut dice = dice.clone();
@@ -203,7 +203,7 @@ impl Month {
         self.incidents.push(Incident { at: self.span.end.max(start), host, change: Change::Stop });
     }
 
-    fn add_troubles_of_store(&mut self, dice: &mut Dice) {
+    fn add_faults_of_store(&mut self, dice: &mut Dice) {
         self.outages = (0..dice.below(4)).map(|_| self.episode(dice)).collect();
         self.pauses = (0..dice.below(2)).map(|_| self.episode(dice)).collect();
         self.holds = (0..dice.below(2)).map(|_| self.episode(dice)).collect();

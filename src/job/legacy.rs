@@ -1,19 +1,39 @@
-//! Reads a schedule that a version before 0.7.0 has stored, with the rules of version 0.6.0.
-//!
-//! Such a schedule does not say from which time on it counts. The next run of this version adds that.
+//! Reads what versions before 0.7.0 have stored for a job. `src/model/legacy.rs` has the same for single fields of a record.
 
 use std::ops::RangeInclusive;
 
 use super::backlog::Backlog;
 use super::change::covers;
 use super::{Calendar, JobState, Success, Zone};
-use crate::model::{Occurrence, Schedule, Timestamp};
+use crate::model::{Event, Fence, Occurrence, Schedule, Starts, Timestamp};
 
-pub(super) fn backlog(job: JobState, schedule: &Schedule) -> Backlog {
-    let first = due(job, schedule);
-    match &schedule.earlier {
-        Some(earlier) if !job.is_far_ahead(earlier.until) => Backlog { first, from: first.max(earlier.until) },
-        _ => Backlog::since(first),
+impl JobState<'_> {
+    /// Returns the backlog of a `schedule` that does not say from which time on it counts, by the rules of version 0.6.0.
+    ///
+    /// The next run of this version adds that time.
+    pub(super) fn legacy_backlog(self, schedule: &Schedule) -> Backlog {
+        let first = due(self, schedule);
+        match &schedule.earlier {
+            Some(earlier) if !self.is_far_ahead(earlier.until) => Backlog { first, from: first.max(earlier.until) },
+            _ => Backlog::since(first),
+        }
+    }
+
+    /// Returns whether `was_overdue` of these `starts` is wrong for a `time`.
+    ///
+    /// Version 0.6.0 also sets that flag for a time that has passed during a success.
+    pub(super) fn is_wrongly_overdue(self, starts: &Starts, time: Timestamp) -> bool {
+        time == starts.time && self.last_failure().is_none() && self.first_undismissed() < Some(time)
+    }
+
+    /// Returns the failure that an alarm `at` this moment has told of. Version 0.6.0 does not note it.
+    pub(super) fn failure_before_alarm(self, at: Timestamp) -> Option<Fence> {
+        self.due_failure().filter(|end| end.at <= at).map(|end| end.fence)
+    }
+
+    /// Returns whether a `failure` in the tally may be the lost lease of a script, which is no job. Version 0.5.0 counts those.
+    pub(super) fn may_be_of_script(self, failure: &Event) -> bool {
+        failure.ending.is_none() && self.record.last_success().is_none()
     }
 }
 
