@@ -1,12 +1,13 @@
 //! Finds the calls of programs in a line of shell, and tells whose failure would be the exit code of the line.
 //!
+//! Some lines fail although nothing is wrong. Cron ignores exit codes, so such lines are common.
+//!
 //! The result is only good for names and warnings. It may be wrong for a line that the shell refuses.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::mem;
 
-use super::tokens::{self, Token};
 use super::wrappers::{self, file_name, is_wrapper};
 
 /// How many shells may start each other.
@@ -93,7 +94,7 @@ fn expand(command: &str, variables: &BTreeMap<&str, &OsStr>) -> String {
     expanded
 }
 
-pub(super) fn is_short_option(word: &str) -> bool {
+fn is_short_option(word: &str) -> bool {
     word.starts_with('-') && !word.starts_with("--")
 }
 
@@ -151,7 +152,7 @@ impl Call {
 impl Parser {
     fn read(&mut self, line: &str) {
         let mut is_file = false;
-        for token in tokens::split(line) {
+        for token in tokens(line) {
             let is_in_test = self.call.words.first().is_some_and(|first| first == "[[")
                 && self.call.words.last().is_some_and(|last| last != "]]");
             match token {
@@ -233,6 +234,192 @@ impl Parser {
             self.read(&line);
             self.close();
             self.depth -= 1;
+        }
+    }
+}
+
+/// Returns whether a line begins with a test that makes it fail, as in `[ -d /mnt ] && backup`.
+pub(crate) fn has_guard(calls: &[Call]) -> bool {
+    let mut deciding = calls.iter().filter(|call| call.decides).skip_while(|call| call.is_set_up());
+    let fails =
+        |call: &Call| call.program() == Some("exit") && call.arguments().first().is_some_and(|code| code != "0");
+    let mut all = calls.iter().skip_while(|call| call.is_set_up());
+    deciding.next().is_some_and(Call::is_test) && deciding.any(|call| !call.is_test())
+        || all.next().is_some_and(Call::is_test) && all.next().is_some_and(fails) && all.next().is_some()
+}
+
+/// Returns whether a line fails at once if flock(1) finds its file locked.
+pub(crate) fn has_nonblocking_flock(calls: &[Call]) -> bool {
+    calls.iter().filter(|call| call.decides).filter_map(Call::flock_arguments).any(|arguments| {
+        // With this, an option and the value 0 are one word, however they are written.
+        let options = arguments.join(" ").replace(" 0", "0").replace("=0", "0");
+        let has = |short, long: &[&str]| {
+            options.split(' ').any(|word| is_short_option(word) && word.contains(short) || long.contains(&word))
+        };
+        let gives_up = has("n", &["--nb", "--nonblock", "--nonblocking"]) || has("w0", &["--timeout0", "--wait0"]);
+        gives_up && !has("E0", &["--conflict-exit-code0"])
+    })
+}
+
+/// Returns whether a line ends with `| grep -v`, which fails if it has nothing to print.
+pub(crate) fn has_last_filter(calls: &[Call]) -> bool {
+    let is_grep = |call: &Call| matches!(call.program().map(file_name), Some("grep" | "egrep" | "fgrep"));
+    calls.last().is_some_and(|call| call.decides && call.is_piped && is_grep(call) && call.has_option('v'))
+}
+
+/// The operators, each before those that are its prefix.
+const OPERATORS: [&str; 17] =
+    ["&>>", "<<<", "&&", "||", ";;", "|&", "&>", ">>", ">&", ">|", "<&", "&", "|", ";", "(", ")", "\n"];
+
+#[derive(Debug, PartialEq, Eq)]
+enum Token {
+    /// A word without its outer quotes.
+    Word(String),
+    /// An operator that makes the next word a file.
+    Redirection,
+    Operator(&'static str),
+}
+
+/// Splits a line of shell into words and operators. It expands nothing, and refuses nothing.
+fn tokens(mut text: &str) -> Vec<Token> {
+    let mut tokens = Vec::new();
+    loop {
+        text = text.trim_start_matches([' ', '\t']);
+        if text.is_empty() || text.starts_with('#') {
+            return tokens;
+        }
+        let after_descriptor = text.trim_start_matches(|c: char| c.is_ascii_digit());
+        if after_descriptor.starts_with(['<', '>']) {
+            text = after_descriptor;
+        }
+        let operator = OPERATORS.into_iter().chain(["<", ">"]).find(|operator| text.starts_with(operator));
+        // A test of arithmetic is one word.
+        let Some(operator) = operator.filter(|_| !text.starts_with("((")) else {
+            tokens.push(Token::Word(take_word(&mut text)));
+            continue;
+        };
+        tokens.push(if operator.contains(['<', '>']) { Token::Redirection } else { Token::Operator(operator) });
+        text = &text[operator.len()..];
+    }
+}
+
+/// Removes the first word from a `text`, and returns it. A substitution stays as it is written.
+fn take_word(text: &mut &str) -> String {
+    let mut word = String::new();
+    // The ends of the open quotes and substitutions.
+    let mut ends = Vec::new();
+    let mut is_escaped = false;
+    let mut length = text.len();
+    for (at, character) in text.char_indices() {
+        let was_open = !ends.is_empty();
+        match (ends.last().copied(), character) {
+            _ if mem::take(&mut is_escaped) => {}
+            (Some(end), _) if end == character => {
+                ends.pop();
+                if ends.is_empty() && "'\"".contains(end) {
+                    continue;
+                }
+            }
+            (Some('\''), _) | (Some('"'), '\'') => {}
+            (_, '\\') => {
+                is_escaped = true;
+                continue;
+            }
+            (_, '\'' | '"') => {
+                ends.push(character);
+                if !was_open {
+                    continue;
+                }
+            }
+            (_, '`') => ends.push('`'),
+            (end, '(') if at == 0 || word.ends_with('$') || end == Some(')') => ends.push(')'),
+            (_, '{') if word.ends_with('$') => ends.push('}'),
+            (None, ' ' | '\t' | '\n' | '&' | '|' | ';' | '(' | ')' | '<' | '>') => {
+                length = at;
+                break;
+            }
+            _ => {}
+        }
+        word.push(character);
+    }
+    *text = &text[length..];
+    word
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Token, has_guard, has_nonblocking_flock, parse, tokens};
+
+    #[test]
+    fn quotes_and_substitutions_hide_operators() {
+        for (line, expected) in [
+            ("a&&b 2>&1|c # d", "a,&&,b,>,1,|,c"),
+            (r#"a 'b; c' "it's" d\ e '\'"#, r"a,b; c,it's,d e,\"),
+            (r#"[ "$(date "+%d" | cut -c1)" = ${A:-b c} ]"#, r#"[,$(date "+%d" | cut -c1),=,${A:-b c},]"#),
+            ("sleep $(( (1+2) * 3 ));(b `c | d`)&>e", "sleep,$(( (1+2) * 3 )),;,(,b,`c | d`,),>,e"),
+            ("a 'open; b", "a,open; b"),
+        ] {
+            let text = |token| match token {
+                Token::Word(word) => word,
+                Token::Redirection => ">".into(),
+                Token::Operator(operator) => operator.into(),
+            };
+            assert_eq!(tokens(line).into_iter().map(text).collect::<Vec<_>>().join(","), expected);
+        }
+    }
+
+    #[test]
+    fn a_guard_is_a_test_whose_failure_is_that_of_the_line() {
+        for line in [
+            "[ \"$STAGE\" = live ] && job",
+            "/usr/bin/test -x a -a \\! -d b && sleep 9 && job >log 2>&1",
+            "command -v job >/dev/null && job | logger",
+            "cd /srv && . ./env && [[ -f a || -f b ]] && job;",
+            "test -e a || test -x b && job",
+            "[ -x a ] && if [ ! -d b ]; then a; fi",
+            "test -x a && { [ -r b ] && . b; nice a; }",
+            "setup; { date | grep -q Mon && job; } >>log",
+            "! pgrep job && job",
+            "[ -x job ] && source job",
+            "[ -f a ] || exit 1; job",
+            "(( $(date +%W) % 2 )) && job",
+            "nice bash -lc 'cd /srv && [ -d a ] && job'",
+        ] {
+            assert!(has_guard(&parse(line)), "{line}");
+        }
+        for line in [
+            "cd /srv && job",
+            "test -x a || ( cd / && job )",
+            "[ -f a ] && job || true",
+            "[ -r a ] && . a; job",
+            "if [ -f a ] && [ -f b ]; then job; fi",
+            "([ -f a ] && job) | logger",
+            "[ -f a ] && job &",
+            "dump && test -s file && upload",
+            "test -s backup && test -s copy",
+            "echo '[ a ] && b'",
+            "make test && deploy",
+            "[ -f a ] || exit 0; job",
+        ] {
+            assert!(!has_guard(&parse(line)), "{line}");
+        }
+    }
+
+    #[test]
+    fn flock_counts_if_it_gives_up_with_an_error() {
+        for line in [
+            "flock -n f job",
+            "cd a && nice /usr/bin/flock -xn f -c 'a; b'",
+            "flock -w 0 f job",
+            "flock --timeout=0 f job",
+            "(flock -n 9 && job) 9>f",
+        ] {
+            assert!(has_nonblocking_flock(&parse(line)), "{line}");
+        }
+        for line in
+            ["flock f job -n", "flock -n -E 0 f job", "flock -nE0 f job", "flock -n f job || true", "/flockherd/job -n"]
+        {
+            assert!(!has_nonblocking_flock(&parse(line)), "{line}");
         }
     }
 }

@@ -4,13 +4,11 @@
 
 pub(crate) mod calls;
 pub(crate) mod conversion;
-pub(crate) mod false_alarms;
 pub(crate) mod former;
 mod line;
 mod name_words;
 mod names;
 pub(crate) mod spread;
-mod tokens;
 pub(crate) mod wrappers;
 
 use std::collections::BTreeMap;

@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use super::finding::Seen;
-use super::head_start::HeadStart;
+use super::finding::{HeadStart, Seen};
 use super::{Calendar, Finding, Timetable};
 use crate::model::{HostTime, MAX_AHEAD, Occurrence, Timestamp};
 

@@ -113,6 +113,17 @@ impl Calendar {
     }
 }
 
+impl<'a> JobState<'a> {
+    /// Returns [`Self::starts`] unless the last start has succeeded, or a later run.
+    pub(super) fn open_starts(self) -> Option<&'a Starts> {
+        let starts = self.starts()?;
+        let Some(success) = self.success() else { return Some(starts) };
+        // A host with another schedule may have succeeded for an earlier time.
+        let is_open = starts.fence > success.end.fence || !covers(success.occurrence, starts.time, Some(starts));
+        is_open.then_some(starts)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Calendar, Cause, Decision, JobState, Verdict, period, scheduled};
+use super::{Calendar, JobState};
 use crate::model::{HostTime, Limits, Mark, MarkName, OwnerInfo, Record, Timestamp};
 
 /// How often a job has to succeed.
@@ -100,7 +100,7 @@ pub(crate) struct Check<'a> {
     pub(crate) stage: Stage,
     /// Whether no earlier check of this run has been carried out.
     pub(crate) is_first: bool,
-    /// The memory of the last [`Decision`] of this run, or else the default.
+    /// The memory of the last [`Decision`](super::Decision) of this run, or else the default.
     pub(crate) memory: Memory,
 }
 
@@ -116,29 +116,6 @@ impl Line {
 }
 
 impl<'a> Check<'a> {
-    /// Returns whether the run goes on, and what it has to write and to print.
-    pub(crate) fn decide(self) -> Decision<'a> {
-        match &self.line.rule {
-            Rule::Within(length) => period::decide(self, *length),
-            Rule::Scheduled(timetable) => scheduled::decide(self, timetable),
-        }
-    }
-
-    /// Returns how a run would end whose first check this is, if no other run came between. Nothing has to be written.
-    ///
-    /// The verdict is [`Verdict::Due`] if the run does not get its keys, or starts without a scheduled time.
-    pub(crate) fn predict(self, gets_keys: bool) -> Decision<'a> {
-        let mut decision = self.decide();
-        if gets_keys && matches!(decision.verdict, Verdict::Due) && decision.writes.pass.is_none() {
-            let holding = Self { stage: Stage::Holding, is_first: false, memory: decision.memory, ..self }.decide();
-            decision = Decision { warnings: decision.warnings, ..holding };
-        }
-        if decision.writes.pass.is_some() {
-            decision.verdict = Verdict::Skipped(Cause::Turn);
-        }
-        decision
-    }
-
     pub(super) const fn job(self) -> JobState<'a> {
         JobState::of(self.record, self.clocks.store)
     }

@@ -3,7 +3,7 @@
 use std::iter;
 use std::ops::Range;
 
-use super::open_times::OpenTimes;
+use super::backlog::OpenTimes;
 use super::{Calendar, JobState, Success};
 use crate::model::{EarlierSchedule, Event, MissedTimes, Occurrence, Period, Periods, Timestamp, Unit};
 

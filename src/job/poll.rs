@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::alarm::Circumstances;
 use super::change::Coverage;
-use super::loss::Fingerprint;
-use super::namesake::Namesakes;
 use super::registration::Registration;
-use super::sent::{Message, Sent, Sequel};
-use super::{Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Rule, Stage, Timetable};
-use crate::model::{Fence, HostTime, JobNote, Record, Schedule, Timestamp};
+use super::{
+    Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Message, Month, Rule, Sent, Sequel,
+    Stage, Timetable,
+};
+use crate::model::{Fence, Forgotten, HostTime, JobNote, OwnerInfo, Record, Schedule, Timestamp};
 
 /// The time between two polls of a job that has an alarm and is due.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -23,6 +23,9 @@ const IDLE_INTERVAL: Duration = Duration::from_mins(5);
 
 /// How late a poll may come. A later one shows that the loop or its host was frozen.
 const MAX_DELAY: Duration = Duration::from_mins(2);
+
+/// The shortest time between two warnings about a namesake of a job.
+const NAMESAKE_QUIET: Duration = Duration::from_hours(24);
 
 /// What a loop remembers between its polls of one job.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -237,4 +240,85 @@ fn missing_schedule(line: &Line, record: &Record, clocks: Clocks) -> Option<Sche
     }
     let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
     Registration::new(check, timetable, Coverage::of(job, &timetable.calendar)).with_future_times(job.now)
+}
+
+/// The parts of a record that never go back. They show a loop that its store has lost data.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Fingerprint {
+    /// A fence up to which its counts have begun, if it has any.
+    fence: Option<Fence>,
+    success: Option<Fence>,
+    forgotten: Option<Forgotten>,
+    /// The scheduled time of the last success, or a later moment up to which the times are dismissed.
+    settled_until: Option<Timestamp>,
+}
+
+impl Fingerprint {
+    /// Returns `None` if the key has no schedule.
+    fn of(job: JobState) -> Option<Self> {
+        job.schedule()?;
+        let fence = Month::of(job).counts_since().map(|first| job.record.fence.max(Fence(first.micros())));
+        let settled_until = job.success().map(|success| success.occurrence.time).max(job.dismissed_until());
+        Some(Self { fence, success: last_success(job), forgotten: job.record.forgotten, settled_until })
+    }
+
+    /// Returns whether the store has lost the job or its last success since this fingerprint, and no user has forgotten the job.
+    fn is_lost(self, job: JobState) -> bool {
+        if job.record.forgotten > self.forgotten {
+            return false;
+        }
+        // Another host may have stored the schedule again, and run the job.
+        let is_new = |fence: Fence| Month::of(job).counts_since().is_none_or(|first| first.micros() > fence.0);
+        job.schedule().is_none() || self.fence.is_some_and(is_new) || last_success(job) < self.success
+    }
+
+    /// Returns the note that gives up the settled times, if the `job` or a `planned` run needs one of them again.
+    fn dismissal(self, job: JobState, planned: Option<Timestamp>, line: &Line) -> Option<JobNote> {
+        let until = self.settled_until?;
+        if job.first_undismissed().into_iter().chain(planned).min()? > until {
+            return None;
+        }
+        let note = Some("the store has lost the results of these times".into());
+        let OwnerInfo { host, pid, user, sudo_user, process, .. } = line.info.clone();
+        let by = OwnerInfo { host, pid, user, sudo_user, note, process, ..OwnerInfo::default() };
+        Some(JobNote::Dismiss(job.record.further_dismissal(until, job.now, &by)))
+    }
+}
+
+fn last_success(job: JobState) -> Option<Fence> {
+    job.record.scheduled_success.as_ref().map(|end| end.fence)
+}
+
+/// What a loop remembers of the attempts of other hosts. By default it has read no record.
+///
+/// It shows that another crontab has a job of the same name. Each time would go to only one of the two jobs.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Namesakes {
+    /// The checksum of the line at the last read.
+    paths: Option<u16>,
+    /// The fence of the record then.
+    fence: Fence,
+    warned_at: Option<Timestamp>,
+}
+
+impl Namesakes {
+    /// Returns the host of an attempt with other programs than those of the `line`, if it is time for a warning.
+    ///
+    /// Only an attempt since the last read counts. An earlier one may have run this very line before an edit.
+    fn find<'a>(&mut self, line: &Line, job: JobState<'a>) -> Option<&'a str> {
+        let own = line.info.paths?;
+        let before = *self;
+        self.paths = Some(own);
+        self.fence = job.record.fence;
+        if before.paths != Some(own) || before.warned_at.is_some_and(|at| job.now.distance(at) < NAMESAKE_QUIET) {
+            return None;
+        }
+        let running = job.running_attempt().map(|holder| (holder.fence, &holder.info));
+        let ended = job.record.attempt.as_ref().map(|end| (end.fence, &end.info));
+        let is_other = |info: &OwnerInfo| info.paths.is_some_and(|paths| paths != own);
+        let (_, other) =
+            running.into_iter().chain(ended).find(|(began, info)| *began > before.fence && is_other(info))?;
+        self.warned_at = Some(job.now);
+        Some(&other.host)
+    }
 }

@@ -3,11 +3,9 @@
 //! The result is two timestamps: since when the job is `due`, and `from` which time on the schedule counts. They follow from
 //! the last runs and from what the line claims, so the number of edits does not matter.
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, missed_under};
 use super::change::Coverage;
-use super::open_times::missed_under;
-use super::sent::Sent;
-use super::{Calendar, Check, JobState, OnBusy, Stage, Timetable};
+use super::{Calendar, Check, JobState, OnBusy, Sent, Stage, Timetable};
 use crate::model::{EarlierSchedule, FirstTime, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp};
 
 /// A line beside the record of its job.

@@ -1,11 +1,13 @@
-//! The state of a job with a schedule: how its last attempt has ended, and whether it is overdue.
+//! The state of a job: how its last attempt has ended, whether it is overdue, and what a user has dismissed.
+//!
+//! A dismissed time is not due, and gets no start. It still counts as missed.
 
 use std::time::Duration;
 
-use super::change::covers;
+use super::Calendar;
 use crate::model::{
-    Event, EventKind, Fence, Holder, MAX_AHEAD, Occurrence, Record, RefusedRun, RunResult, Schedule, SkipReason,
-    Starts, Timestamp,
+    Dismissal, Dismissed, Event, EventKind, Fence, Holder, MAX_AHEAD, Occurrence, OwnerInfo, Record, RefusedRun,
+    RunResult, Schedule, SkipReason, Starts, Timestamp,
 };
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
@@ -81,15 +83,6 @@ impl<'a> JobState<'a> {
             return None;
         }
         Some(starts)
-    }
-
-    /// Returns [`Self::starts`] unless the last start has succeeded, or a later run.
-    pub(super) fn open_starts(self) -> Option<&'a Starts> {
-        let starts = self.starts()?;
-        let Some(success) = self.success() else { return Some(starts) };
-        // A host with another schedule may have succeeded for an earlier time.
-        let is_open = starts.fence > success.end.fence || !covers(success.occurrence, starts.time, Some(starts));
-        is_open.then_some(starts)
     }
 
     /// Returns the fence of the last attempt or success for any time.
@@ -249,5 +242,128 @@ impl<'a> JobState<'a> {
                     || self.last_failure().is_some_and(|end| !self.is_dismissed_after(Some(end)))
             }
         }
+    }
+
+    /// Returns how the job stands after its [`Self::last_run`].
+    pub(crate) fn standing(self, last_run: Option<&Event>) -> Standing {
+        let is_dismissed = self.is_dismissed_after(last_run);
+        if self.is_overdue() {
+            Standing::Overdue
+        } else if self.present_run().is_some() {
+            Standing::Running
+        } else if !is_dismissed && last_run.is_some_and(|end| end.result() != Some(RunResult::Ok)) {
+            Standing::Failed
+        } else if self.record.pauses().next().is_some() {
+            Standing::Paused
+        } else if self.last_skip(last_run).is_some() {
+            Standing::Skipped
+        } else if self.due().is_some_and(|due| due <= self.now) {
+            Standing::Due
+        } else if is_dismissed {
+            Standing::Dismissed
+        } else if last_run.is_none() {
+            Standing::New
+        } else {
+            Standing::Ok
+        }
+    }
+
+    /// Returns the run that holds the key. With a schedule, only a scheduled run counts.
+    pub(crate) fn present_run(self) -> Option<&'a Holder> {
+        if self.schedule().is_some() {
+            return self.running_attempt();
+        }
+        self.record.holders.iter().find(|holder| !holder.is_cooling() && holder.info.is_of_run())
+    }
+
+    /// Returns the first scheduled time that is still to come and may get a start.
+    pub(crate) fn next_time(self) -> Option<Timestamp> {
+        // A retry may come at a moved time, before the schedule counts.
+        let schedule = self.schedule()?;
+        let may_retry = self.due_starts().is_some_and(|starts| !schedule.limits.are_used_up(starts.count));
+        let from = self.backlog().filter(|_| !may_retry).map_or_default(|backlog| backlog.from);
+        match self.due() {
+            Some(due) if due > self.now => Some(due),
+            _ => Calendar::of(schedule)?.first_from(self.now.just_after().max(from)),
+        }
+    }
+
+    /// Returns the moment up to which users have given up the scheduled times, unless it comes from a wrong clock.
+    pub(crate) fn dismissed_until(self) -> Option<Timestamp> {
+        let until = self.record.dismissals()?.until;
+        (!self.is_far_ahead(until)).then_some(until)
+    }
+
+    pub(super) fn is_dismissed(self, time: Timestamp) -> bool {
+        Some(time) <= self.dismissed_until()
+    }
+
+    pub(crate) fn last_dismissal(self) -> Option<&'a Dismissal> {
+        self.record.dismissals()?.history.last()
+    }
+
+    /// Returns [`Self::open_starts`] unless their time is dismissed.
+    pub(super) fn due_starts(self) -> Option<&'a Starts> {
+        self.open_starts().filter(|starts| !self.is_dismissed(starts.time))
+    }
+
+    /// Returns whether a dismissal is newer than the `last_run`. A run that it has found at work counts only with a success.
+    pub(crate) fn is_dismissed_after(self, last_run: Option<&Event>) -> bool {
+        let Some(dismissal) = self.last_dismissal() else { return false };
+        match last_run {
+            Some(end) if end.is_success() => {
+                self.first_open().is_some_and(|time| self.is_dismissed(time)) || end.at < dismissal.at
+            }
+            Some(end) => end.fence <= dismissal.fence,
+            None => true,
+        }
+    }
+
+    /// Returns what this user has to store to dismiss the job, or `None` if there is nothing to give up.
+    pub(crate) fn dismiss(self, by: &OwnerInfo) -> Option<Dismissed> {
+        // The clock of the attempt's host may be ahead.
+        let until = self.due_starts().map_or(self.now, |starts| starts.time.max(self.now));
+        if self.first_undismissed()? > until && self.standing(self.last_run().as_ref()) != Standing::Failed {
+            return None;
+        }
+        Some(self.record.further_dismissal(until, self.now, by))
+    }
+
+    /// Returns whether the job may start again before its next time, if its running attempt fails now.
+    pub(crate) fn may_start_again(self) -> bool {
+        let Some(schedule) = self.schedule() else { return false };
+        let Some(latest) = Calendar::of(schedule).and_then(|it| it.occurrence_at(self.now)) else { return false };
+        if self.is_dismissed(latest.time) || schedule.limits.is_closed(latest.time, self.now) {
+            return false;
+        }
+        let Some(starts) = self.open_starts() else { return true };
+        let has_new_time = latest.time > starts.time && Some(latest.time) >= schedule.counts_from();
+        has_new_time || !schedule.limits.are_used_up(starts.count)
+    }
+}
+
+/// How a job stands. Those that need attention come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Standing {
+    Overdue,
+    /// Its last run has failed or was lost.
+    Failed,
+    /// It has no schedule, and its last run did not get its keys.
+    Skipped,
+    Paused,
+    /// Its time has come, and it still has its grace.
+    Due,
+    Running,
+    /// A user has given up its last time.
+    Dismissed,
+    /// It waits for its first time.
+    New,
+    Ok,
+}
+
+impl Standing {
+    /// Returns whether the job is not doing its work.
+    pub(crate) const fn needs_attention(self) -> bool {
+        matches!(self, Self::Overdue | Self::Failed | Self::Skipped)
     }
 }

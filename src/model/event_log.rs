@@ -10,8 +10,7 @@ use memchr::memmem;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::Timestamp;
-use super::history::Event;
+use super::{Event, Timestamp};
 
 /// What stands before the events of a record.
 const EVENTS_START: &[u8] = br#"],"events":"#;

@@ -1,4 +1,4 @@
-//! The events in the history of a key.
+//! The events in the history of a key, and how a lease has ended.
 
 use std::ops::Not;
 use std::time::Duration;
@@ -6,8 +6,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::fields::{Unknown, is_present, or_missing, sorted};
-use super::owner::OwnerInfo;
-use super::{Fence, Occurrence, Timestamp};
+use super::{Fence, Occurrence, OwnerInfo, Timestamp};
+
+/// The maximum number of events in a record, besides a grant that is the last one.
+pub const MAX_EVENTS: usize = 32;
+
+/// The maximum number of unlocks and pauses that are kept apart from other events.
+pub const MAX_INTERVENTIONS: usize = 8;
+
+/// The exit code that a holder reports if it has stopped its command because the lease was lost or unlocked.
+const EXIT_OF_LOSS: i32 = 76;
 
 /// How a command ended, as reported by its holder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +54,19 @@ pub struct CommandExit {
     pub unknown: Unknown,
 }
 
+impl CommandExit {
+    /// Returns whether the command has done its work.
+    #[must_use]
+    pub fn is_success(&self) -> bool {
+        self.exit == Some(0) && !self.stopped && !self.also
+    }
+
+    /// Returns whether this is a success on which later runs with `--once-per` depend.
+    pub(crate) fn must_be_recorded(&self) -> bool {
+        self.once_per && self.is_success()
+    }
+}
+
 /// The scheduled time in an exit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledFor {
@@ -58,19 +79,6 @@ pub struct ScheduledFor {
 impl From<Occurrence> for ScheduledFor {
     fn from(occurrence: Occurrence) -> Self {
         Self { occurrence, unknown: Unknown::new() }
-    }
-}
-
-impl CommandExit {
-    /// Returns whether the command has done its work.
-    #[must_use]
-    pub fn is_success(&self) -> bool {
-        self.exit == Some(0) && !self.stopped && !self.also
-    }
-
-    /// Returns whether this is a success on which later runs with `--once-per` depend.
-    pub(crate) fn must_be_recorded(&self) -> bool {
-        self.once_per && self.is_success()
     }
 }
 
@@ -97,6 +105,24 @@ pub enum EventKind {
     /// An event that only a newer version of dlock knows, with its name there.
     #[serde(untagged)]
     Other(String),
+}
+
+impl EventKind {
+    /// Returns the name of the event in the record.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Granted => "granted",
+            Self::Released => "released",
+            Self::Expired => "expired",
+            Self::Revoked => "revoked",
+            Self::Evicted => "evicted",
+            Self::Cooled => "cooled",
+            Self::Paused => "paused",
+            Self::Resumed => "resumed",
+            Self::Other(name) => name,
+        }
+    }
 }
 
 /// Something that happened to a lease.
@@ -137,27 +163,7 @@ impl Event {
     pub fn tells_the_same_as(&self, other: &Self) -> bool {
         (&self.kind, &self.lease, self.fence) == (&other.kind, &other.lease, other.fence)
     }
-}
 
-impl EventKind {
-    /// Returns the name of the event in the record.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        match self {
-            Self::Granted => "granted",
-            Self::Released => "released",
-            Self::Expired => "expired",
-            Self::Revoked => "revoked",
-            Self::Evicted => "evicted",
-            Self::Cooled => "cooled",
-            Self::Paused => "paused",
-            Self::Resumed => "resumed",
-            Self::Other(name) => name,
-        }
-    }
-}
-
-impl Event {
     /// Returns whether the job of the key has succeeded, and held the key until its end.
     #[must_use]
     pub fn is_success(&self) -> bool {
@@ -182,4 +188,59 @@ impl Event {
     pub(super) fn by(self, by: &OwnerInfo) -> Self {
         Self { by: Some(by.clone()), ..self }
     }
+
+    /// Returns how many events a record keeps while this is the last one.
+    ///
+    /// A grant pushes no event out, because it is removed again if its holder starts no command.
+    pub(crate) fn limit_of_history(&self) -> usize {
+        MAX_EVENTS + usize::from(self.kind == EventKind::Granted)
+    }
+
+    /// Returns how a lease was used, or `None` if this is not its end or its holder has started nothing.
+    ///
+    /// `count_end` in `src/store/redis/lock.lua` has the same rule.
+    pub(crate) fn result(&self) -> Option<RunResult> {
+        let result = match (&self.kind, &self.ending) {
+            (EventKind::Expired | EventKind::Evicted, _) => RunResult::Lost,
+            (_, None) => return None,
+            (_, Some(ending)) if ending.is_of_resource() => RunResult::Held,
+            (_, Some(CommandExit { exit: Some(EXIT_OF_LOSS), .. })) => RunResult::Lost,
+            (_, Some(ending)) if ending.is_success() => RunResult::Ok,
+            (_, Some(_)) => RunResult::Failed,
+        };
+        Some(if self.info.is_resource { RunResult::Held } else { result })
+    }
+
+    /// Returns whether this is the end of a scheduled run that was not skipped.
+    pub(crate) fn ends_attempt(&self) -> bool {
+        (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
+            && self.info.is_scheduled
+    }
+
+    pub(super) fn is_of_pause(&self) -> bool {
+        matches!(self.kind, EventKind::Paused | EventKind::Resumed)
+    }
+}
+
+/// How the use of a lease has ended. The tally, all tables, the pictures and the metrics go by this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunResult {
+    Ok,
+    /// The command has failed, or was stopped by a signal or by `--max-run`.
+    Failed,
+    /// The lease of a run has expired, or was taken from it.
+    Lost,
+    /// The key was a resource, however the lease has ended: it belonged to a script, or was a further key of `--also`.
+    Held,
+}
+
+/// The state of a key when a user removed its past.
+///
+/// A node of a quorum may have missed that. This tells which of its data is outdated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Forgotten {
+    /// The fence of the key.
+    pub fence: Fence,
+    /// The time of the store.
+    pub at: Timestamp,
 }

@@ -1,12 +1,13 @@
-//! What the runs of a scheduled job tell each other: how often its command has started, and what has happened once.
+//! What the runs of a scheduled job tell each other: its starts, its dismissals, and what has happened once.
 //!
-//! Both are kept apart from the [`Schedule`](super::Schedule), which any run replaces as a whole.
+//! These are kept apart from the [`Schedule`](super::Schedule), which any run replaces as a whole.
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::fields::Unknown;
-use super::record::Record;
-use super::{Clock, Dismissed, Fence, LevelId, LevelState, Mark, Neighbours, Periods, Timestamp};
+use super::{Fence, Forgotten, LevelId, Neighbours, OwnerInfo, Periods, Timestamp};
 
 /// The starts of a job's command. Only the holder of the key changes them, before its command starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -60,27 +61,116 @@ pub enum JobNote {
     Dismiss(Dismissed),
 }
 
-impl Record {
-    /// Applies a note, and returns whether it had an effect.
-    #[doc(hidden)]
-    pub fn note_job(&mut self, clock: &dyn Clock, note: &JobNote) -> bool {
-        self.prune(clock, None);
-        let has_effect = match note {
-            JobNote::Start { level, starts } => {
-                let holds = self.standing(*level) == LevelState::Holding { revoked: false };
-                if holds {
-                    self.starts = Some(Box::new(starts.clone()));
-                }
-                holds
-            }
-            JobNote::Mark(mark) => self.raise(mark),
-            JobNote::Dismiss(dismissed) => self.dismiss(clock.now(), dismissed),
-        };
-        if has_effect {
-            // A repeated start is written again, too: it only counts after a write that the store has confirmed.
-            self.count_change();
+/// The times of a job that users have given up.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Dismissed {
+    /// The scheduled times up to this moment need no success.
+    pub(crate) until: Timestamp,
+    /// The last dismissals, oldest first.
+    pub(crate) history: Vec<Dismissal>,
+    /// A copy of the record's field; see [`Record::dismissals`](super::Record::dismissals).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) forgotten: Option<Forgotten>,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+/// One use of `dlock dismiss`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Dismissal {
+    pub(crate) at: Timestamp,
+    /// The fence of the key. It tells which runs have begun later, also by a coarse clock.
+    pub(crate) fence: Fence,
+    /// The user, with the note.
+    pub(crate) by: OwnerInfo,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+/// A number in a record that only rises. Of several runs that raise a mark to the same rank, only one has an effect.
+///
+/// A record may have marks that only another version knows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    pub(super) name: String,
+    pub(crate) rank: u64,
+}
+
+/// The marks that this version raises. Each variant says what its rank is.
+#[derive(Clone, Copy)]
+pub(crate) enum MarkName<'a> {
+    /// The start of the last span in which all holders were alive.
+    Alive,
+    /// The fence of an attempt whose holder has died. A directory dates that death only by the next write.
+    Died,
+    /// The time at which a loop has tried whether the store accepts writes again.
+    WriteTest,
+
+    /// The fence of the last attempt during or after which a host that has failed has asked for the key in vain.
+    Asked,
+    /// The same for a host that has not failed. All hosts that have failed make way for it.
+    UntriedAsked,
+    /// The fence of the last failure after which this host has passed its turn.
+    Passed { host: &'a str },
+
+    /// The scheduled time of the last alarm.
+    AlarmFor,
+    /// The moment of the last alarm.
+    AlarmAt,
+    /// The fence of the last failed attempt that an alarm has told of.
+    AlarmAfter,
+    /// The moment of the last alarm that was a reminder.
+    Reminded,
+    /// The moment of the last alarm whose job had a recovery command.
+    RecoveryPromised,
+    /// The moment up to which the alarms have had their recovery, or get none.
+    AlarmClosed,
+
+    /// The first scheduled time since the last start whose window a run has missed.
+    Late,
+    /// The moment just after the time of the last start, once a run has warned that no run meets the window.
+    WindowNotMet,
+    /// The last time of this schedule at which a run has warned that the store has another schedule.
+    OtherSchedule { expression: &'a str, zone: &'a str },
+    /// The fence of the last success that has had its warning about another command.
+    OtherCommand,
+    /// The fence of the last success whose own host has warned of an emptied file.
+    EmptiedOutput,
+    /// The same for all other hosts.
+    EmptiedFile,
+    /// The number 1, once a run has warned of the lint with this checksum.
+    Lint(u32),
+}
+
+impl MarkName<'_> {
+    pub(crate) fn at(self, rank: u64) -> Mark {
+        Mark { name: self.to_string(), rank }
+    }
+}
+
+/// Writes the stored name, which all versions share.
+impl fmt::Display for MarkName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Alive => f.write_str("alive"),
+            Self::Died => f.write_str("died"),
+            Self::WriteTest => f.write_str("probe"),
+            Self::Asked => f.write_str("asked"),
+            Self::UntriedAsked => f.write_str("untried asked"),
+            Self::Passed { host } => write!(f, "passed {host}"),
+            Self::AlarmFor => f.write_str("alarm for"),
+            Self::AlarmAt => f.write_str("alarm at"),
+            Self::AlarmAfter => f.write_str("alarm after"),
+            Self::Reminded => f.write_str("reminded"),
+            Self::RecoveryPromised => f.write_str("recovery promised"),
+            Self::AlarmClosed => f.write_str("alarm closed"),
+            Self::Late => f.write_str("late"),
+            Self::WindowNotMet => f.write_str("window not met"),
+            Self::OtherSchedule { expression, zone } => write!(f, "schedule {expression} {zone}"),
+            Self::OtherCommand => f.write_str("other program"),
+            Self::EmptiedOutput => f.write_str("emptied output"),
+            Self::EmptiedFile => f.write_str("emptied file"),
+            Self::Lint(checksum) => write!(f, "slip {checksum:08x}"),
         }
-        self.offer(clock.now());
-        has_effect
     }
 }

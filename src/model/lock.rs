@@ -1,24 +1,27 @@
-//! The operations on a [`Record`]: acquire, renew, release and the fencing check.
+//! The operations on a [`Record`]: acquire, renew, release, unlock and the fencing check.
 //!
 //! Each operation first removes expired holders and waiters, then makes its change, then marks the waiters that could
 //! now take the key.
 
 use std::time::Duration;
 
-use super::history::{CommandExit, EventKind};
-use super::participants::{Holder, Level, Step, Waiter};
-use super::queue::OFFER;
-use super::record::{Record, Ticket};
-use super::request::{
-    AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
-    WaitMode,
+use super::{
+    AcquireRequest, AcquireResult, Clock, CommandExit, Decision, Event, EventKind, Fence, FenceCheck, Grant, Holder,
+    LeaseId, Level, LevelId, LevelState, Mark, MarkName, Mode, OFFER, OwnerInfo, Proposal, Record, Refusal, Released,
+    Renewed, Role, Ticket, Timestamp, Unlocked, WaitMode, Waiter,
 };
-use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
 
 /// The maximum time that a proposed fence may be ahead of the record's clock.
 ///
 /// A larger difference means that one of the clocks is wrong. Fences never fall, so all later ones would be too high.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(10);
+
+/// How exactly a directory dates the death of a holder.
+///
+/// It only sees that the holder is gone, and perhaps a day later. So a holder raises a mark at the start of each span. A dead
+/// holder has ended in the last span in which it was alive. Spans divide an hour, so its hour and day are exact. Within that
+/// span, the time stamp of the file tells the moment. The guardian of a killed dlock sets it when the command has ended.
+const SPAN: Duration = Duration::from_mins(10);
 
 impl Record {
     /// Requests the key. A repeated request for a level that holds the key returns the same grant.
@@ -92,14 +95,14 @@ impl Record {
     }
 
     /// Returns whether the fence differs from the one that the request expects.
-    fn has_unexpected_fence(&self, request: &AcquireRequest) -> bool {
+    pub(super) fn has_unexpected_fence(&self, request: &AcquireRequest) -> bool {
         request.if_fence.is_some_and(|expected| {
             if request.proposal.is_some() { expected < self.fence } else { expected != self.fence }
         })
     }
 
     /// Returns the reason why the record cannot accept the proposed fence.
-    fn proposal_refusal(&self, now: Timestamp, proposal: Proposal) -> Option<Refusal> {
+    pub(super) fn proposal_refusal(&self, now: Timestamp, proposal: Proposal) -> Option<Refusal> {
         let proposed = Timestamp::from_micros(proposal.fence.0);
         if now.after(MAX_CLOCK_SKEW) <= proposed {
             return Some(Refusal::Ahead(proposed.since(now)));
@@ -108,7 +111,7 @@ impl Record {
     }
 
     /// Raises the fence for a grant, and returns the fencing token of that grant.
-    fn next_fence(&mut self, now: Timestamp, proposal: Option<Proposal>) -> Fence {
+    pub(super) fn next_fence(&mut self, now: Timestamp, proposal: Option<Proposal>) -> Fence {
         // A counter alone could repeat itself after a failover or a restored snapshot. The clock prevents that.
         let next = || Fence((self.fence.0 + 1).max(now.micros())).max(self.least_fence);
         let fence = proposal.map_or_else(next, |proposal| proposal.fence);
@@ -163,71 +166,6 @@ impl Record {
         let grant = holder.grant(request.level, self.pauses_seen);
         self.holders.push(holder);
         grant
-    }
-
-    /// Adds a level that most of the other nodes already have.
-    fn add_missing_level(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
-        let ticket = self.next_ticket();
-        let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == request.lease) else {
-            return AcquireResult::Refused(Refusal::Lost);
-        };
-        holder.levels.push(Level::new(request.level, ticket, request.ttl.map(|ttl| now.after(ttl))));
-        AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
-    }
-
-    fn reenter(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
-        if self.obstacle(request).is_some() {
-            return AcquireResult::Refused(Refusal::Lost);
-        }
-        let terms = request.terms();
-        let Some(index) =
-            self.holders.iter().position(|holder| holder.lease == request.lease && holder.is_open_to(terms))
-        else {
-            return AcquireResult::Refused(Refusal::Lost);
-        };
-        if let Some(answer) = self.deny_reentry(now, &self.holders[index], request) {
-            return answer;
-        }
-        if let Some(owner) = &terms.owner {
-            // An older version may have acquired the lease.
-            self.note_owner(owner, self.holders[index].fence);
-        }
-        let mut level = Level::new(request.level, self.next_ticket(), request.ttl.map(|ttl| now.after(ttl)));
-        level.run = request.inner_run();
-        if terms.is_step() {
-            let fence = self.next_fence(now, request.proposal);
-            let process = request.info.process.clone();
-            level.step =
-                Some(Box::new(Step { fence, process, sequence: terms.sequence, unknown: serde_json::Map::new() }));
-            if terms.sequence.is_some() {
-                self.holders[index].sequence_before = self.sequence;
-            }
-        }
-        self.apply_terms(request.lease, terms);
-        let holder = &mut self.holders[index];
-        holder.levels.push(level);
-        let at_least = (!request.min_hold.is_zero()).then(|| now.after(request.min_hold));
-        holder.hold_until = holder.hold_until.max(at_least);
-        if (terms.owner.is_some() || terms.nested) && !holder.attended {
-            (holder.attended, holder.entered) = (true, true);
-        }
-        AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
-    }
-
-    /// Returns the answer to a request that cannot enter this lease now.
-    fn deny_reentry(&self, now: Timestamp, holder: &Holder, request: &AcquireRequest) -> Option<AcquireResult> {
-        let refusal = if self.has_unexpected_fence(request) {
-            Refusal::Fence(self.fence)
-        } else if !holder.mode.contains(request.mode) {
-            Refusal::Narrower(holder.mode)
-        } else if holder.depth_of(request.terms()) > request.max_reentry as usize {
-            Refusal::TooDeep(request.max_reentry)
-        } else if holder.rivals(request).next().is_some() {
-            return Some(AcquireResult::Busy(vec![holder.clone()], 0));
-        } else {
-            self.proposal_refusal(now, request.proposal?)?
-        };
-        Some(AcquireResult::Refused(refusal))
     }
 
     pub(super) fn next_ticket(&mut self) -> Ticket {
@@ -428,13 +366,127 @@ impl Record {
         let holder = self.holders.remove(index);
         self.fence.0 += u64::from(holder.pause.is_none());
     }
+
+    /// Unlocks `leases` on behalf of the user `by`, who is noted in the record.
+    ///
+    /// A lease with a running `dlock run` is revoked: its holder is asked to release it. With `force` it ends at once.
+    /// So does a lease without a running dlock, and one that is cooling.
+    pub fn unlock(&mut self, clock: &dyn Clock, leases: &[LeaseId], force: bool, by: &OwnerInfo) -> Unlocked {
+        self.prune(clock, None);
+        let mut unlocked = Unlocked::default();
+        for &lease in leases {
+            let event = self.unlock_lease(clock.now(), lease, force, by);
+            if self.hold(lease).is_some() {
+                unlocked.told += 1;
+            } else if event.is_some() {
+                unlocked.ended += 1;
+            }
+            if let Some(event) = event {
+                self.push_intervention(event);
+            }
+        }
+        self.offer(clock.now());
+        unlocked
+    }
+
+    /// Revokes or ends one lease. Returns the event, or `None` if nothing has changed.
+    pub(super) fn unlock_lease(
+        &mut self,
+        now: Timestamp,
+        lease: LeaseId,
+        force: bool,
+        by: &OwnerInfo,
+    ) -> Option<Event> {
+        let index = self.holders.iter().position(|holder| holder.lease == lease)?;
+        let holder = &mut self.holders[index];
+        let kind = if holder.pause.is_some() {
+            EventKind::Resumed
+        } else if force || !holder.attended || holder.is_cooling() {
+            EventKind::Evicted
+        } else if holder.revoked {
+            return None;
+        } else {
+            EventKind::Revoked
+        };
+        let event = holder.event(kind, now, now.since(holder.granted_at), None).by(by);
+        match event.kind {
+            EventKind::Revoked => holder.revoked = true,
+            _ if holder.is_cooling() => self.end(index),
+            _ => {
+                self.end(index);
+                self.count_end(&event);
+            }
+        }
+        if event.kind != EventKind::Resumed {
+            self.counters.evictions += u64::from(event.kind == EventKind::Evicted);
+            self.push_event(event.clone());
+        }
+        Some(event)
+    }
+
+    /// Returns when a holder has died that is found dead now. The result does not depend on when it is found.
+    pub(super) fn time_of_death(&self, clock: &dyn Clock) -> Timestamp {
+        let marked = self.rank_of(MarkName::Alive).unwrap_or_default();
+        let earliest = self.last_change().max(Timestamp::from_micros(marked));
+        let latest = next_span(earliest).just_before();
+        // The sign may be from before a step of the clock.
+        clock.last_sign_of_life().map_or(latest, |sign| sign.clamp(earliest, latest))
+    }
+
+    /// Returns the answer that a request would get if it did not wait. The record must have been read just now.
+    pub(crate) fn dry_run(&self, request: &AcquireRequest) -> Decision {
+        let request = AcquireRequest { wait_mode: WaitMode::None, ..request.clone() };
+        let mut copy = self.clone();
+        let result = copy.acquire(&Standstill, &request);
+        copy.explain(&request, result)
+    }
+
+    /// Completes the result that this record has just given to a request.
+    pub fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
+        let slot = self.hold(request.lease).and_then(|holder| match holder.mode {
+            // An enclosing run has the whole key.
+            Mode::Exclusive => Some(1),
+            Mode::Shared | Mode::Slots(_) => holder.slot,
+        });
+        let obstacle = match result {
+            AcquireResult::Refused(Refusal::Lost) => self.obstacle(request),
+            AcquireResult::Queued(place) => return Decision::Queued { place, kept: Some(self.kept_leases()) },
+            _ => None,
+        };
+        Decision::new(result, slot, obstacle)
+    }
 }
 
 impl Holder {
     /// Returns the grant of a level. A step has a fencing token of its own, which the runs nested in it share.
-    fn grant(&self, level: LevelId, pauses_seen: bool) -> Grant {
+    pub(super) fn grant(&self, level: LevelId, pauses_seen: bool) -> Grant {
         let waited = self.granted_at.since(self.asked_at);
         let of_step = self.steps().map(|step| step.fence).max().filter(|_| level != self.lease);
         Grant { fence: of_step.unwrap_or(self.fence), depth: self.levels.len(), waited, may_be_paused: !pauses_seen }
+    }
+}
+
+/// Returns the start of the first span after `time`.
+pub(crate) fn next_span(time: Timestamp) -> Timestamp {
+    Timestamp::from_micros(time.micros() - time.micros() % (SPAN.as_secs() * 1_000_000)).after(SPAN)
+}
+
+impl Mark {
+    /// Returns the mark which tells that all holders were alive in the span of `time`. A write removes the dead holders first.
+    pub(crate) fn alive_at(time: Timestamp) -> Self {
+        MarkName::Alive.at(next_span(time).before(SPAN).micros())
+    }
+}
+
+/// A clock by which nothing in a record has ended.
+struct Standstill;
+
+impl Clock for Standstill {
+    fn now(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
+    fn attends(&self, _: Ticket, _: Role) -> bool {
+        true
     }
 }

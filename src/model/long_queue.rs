@@ -6,7 +6,7 @@
 use memchr::memmem;
 use serde_json::value::RawValue;
 
-use super::terms::TERMS_START;
+use super::owner::TERMS_START;
 use super::{Key, LevelId, LevelState, OFFERS, Record, RecordError};
 
 /// How many waiters of a long queue are parsed, if the first one wants the key for itself.

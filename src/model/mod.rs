@@ -2,86 +2,68 @@
 //!
 //! This module does no I/O. The caller passes the time as a [`Clock`], so every store that keeps a [`Record`] uses the
 //! same rules. The tests compare stores that implement the rules themselves, such as Redis, with this module.
+//!
+//! `record.rs` defines the [`Record`]. Its operations are in `lock.rs`, `reentry.rs`, `queue.rs`, `terms.rs`, `pause.rs`,
+//! `job.rs` and `past.rs`. The types of its fields do not import it.
 
-mod death;
-mod decision;
-mod dismissal;
+mod clock;
 mod event_log;
 mod fields;
-mod forget;
 mod history;
-mod host_report;
-mod host_time;
 mod id;
+mod job;
 mod job_note;
 mod key;
-mod known_owners;
-mod lazy;
 mod legacy;
 mod lock;
 mod long_queue;
-mod mark;
+mod merge;
 mod mode;
-mod obstacle;
-mod outcome;
 mod owner;
 mod participants;
+mod past;
 mod pause;
-mod periods;
 mod queue;
 mod record;
-mod refusal;
+mod reentry;
 mod refused_run;
-mod replace;
 mod request;
 mod schedule;
-mod skip_reason;
-mod success;
 mod tally;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod timestamp;
-mod turns;
-mod unlock;
 
-pub(crate) use self::death::next_span;
-pub use self::decision::Decision;
-pub(crate) use self::dismissal::{Dismissal, Dismissed};
+pub(crate) use self::clock::HostTime;
+pub use self::clock::{Clock, Role, Ticket, Timestamp};
 pub(crate) use self::event_log::EventBatch;
 pub use self::event_log::EventLog;
-pub use self::forget::Forgotten;
-pub use self::history::{CommandExit, Event, EventKind};
-pub(crate) use self::host_report::HostReport;
-pub(crate) use self::host_time::HostTime;
+pub use self::fields::Lazy;
+pub(crate) use self::history::RunResult;
+pub use self::history::{CommandExit, Event, EventKind, Forgotten, MAX_EVENTS, MAX_INTERVENTIONS};
 pub(crate) use self::id::hex;
 pub use self::id::{Fence, InvalidLeaseId, LeaseId, LevelId};
 pub use self::job_note::JobNote;
-pub(crate) use self::job_note::{MissedTimes, Starts};
+pub(crate) use self::job_note::{Dismissal, Dismissed, Mark, MarkName, MissedTimes, Starts};
 pub use self::key::{Key, KeyError};
-pub use self::lazy::Lazy;
 pub use self::lock::MAX_CLOCK_SKEW;
+pub(crate) use self::lock::next_span;
 pub use self::long_queue::Rest;
 pub(crate) use self::long_queue::WAITER_START;
-pub(crate) use self::mark::{Mark, MarkName};
 pub use self::mode::Mode;
-pub(crate) use self::obstacle::{BuildState, Obstacle};
-pub(crate) use self::outcome::RunResult;
-pub(crate) use self::owner::KeeperProcesses;
 pub use self::owner::OwnerInfo;
+pub(crate) use self::owner::{HostReport, KeeperProcesses, Terms};
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
-pub(crate) use self::periods::{Period, Periods, Unit};
 pub use self::queue::{OFFER, OFFERS, WAITER_TTL};
-pub use self::record::{Counters, LAYOUT, MAX_EVENTS, MAX_INTERVENTIONS, Record, RecordError, Ticket};
+pub use self::record::{Counters, LAYOUT, Record, RecordError};
 pub use self::refused_run::RefusedRun;
+pub(crate) use self::refused_run::SkipReason;
 pub use self::request::{
-    AcquireRequest, AcquireResult, Clock, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed, Role,
+    AcquireRequest, AcquireResult, Decision, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed,
     Unlocked, WaitMode,
 };
+pub(crate) use self::request::{BuildState, Obstacle};
 pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, MAX_AHEAD, Neighbours, Occurrence};
-pub(crate) use self::skip_reason::SkipReason;
-pub(crate) use self::tally::{Counts, Failure, Tally};
-pub(crate) use self::terms::Terms;
-pub use self::timestamp::Timestamp;
+pub(crate) use self::tally::{Counts, Failure, Period, Periods, Tally, Unit};

@@ -1,12 +1,16 @@
-//! Who holds a key, waits for it or unlocks it.
+//! Who holds a key, waits for it or unlocks it, and on which terms.
 
 use std::fmt;
 use std::ops::Not;
+use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::fields::{Unknown, is_present, or_missing, sorted};
-use super::{HostReport, Key, Terms};
+use super::{Key, LevelId, Timestamp};
+
+/// How the terms begin in JSON. Quotes in strings are escaped, so no text of a user looks like this.
+pub(super) const TERMS_START: &str = r#""terms":{"#;
 
 /// The process and the user that hold a key or wait for it, and the terms of their request.
 ///
@@ -116,6 +120,11 @@ impl OwnerInfo {
     pub(crate) fn is_same_process(&self, other: &Self) -> bool {
         self.host == other.host && self.pid == other.pid && self.program == other.program
     }
+
+    /// Returns whether the request is that of a run for its own key. Only such runs make a key a job.
+    pub(crate) fn is_of_run(&self) -> bool {
+        self.program.is_some() && !self.is_resource
+    }
 }
 
 impl fmt::Display for OwnerInfo {
@@ -128,4 +137,120 @@ impl fmt::Display for OwnerInfo {
         }
         write!(f, "{})", self.user)
     }
+}
+
+/// What a request demands besides its mode: its build number, the name of its owner, and its rights in the queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a stored field")]
+pub struct Terms {
+    /// The number of the build. A request is refused if a higher one waits for the key, or has got it.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "write_digits",
+        deserialize_with = "read_digits"
+    )]
+    pub(crate) sequence: Option<u64>,
+    /// Whether the build still needs another key. Its number then counts only from a re-entry without this term.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) tentative: bool,
+    /// The name of the owner. No two holders of a key have the same one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) owner: Option<String>,
+    /// The ttl in milliseconds of a lease that belongs to its owner, and not to one run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ttl_ms: Option<u64>,
+    /// Whether the request queues ahead of all that lack this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) first: bool,
+    /// Whether the request passes a pause, and the waiters that the pause keeps out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ignore_pause: bool,
+    /// Whether the request goes first in the queue, and asks the holders to stop. It has `first`, too, for older versions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replace: bool,
+    /// The time from which holders are not replaced; see [`Record::is_for_time_before`](super::Record::is_for_time_before).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) spares_since: Option<Timestamp>,
+    /// Whether the request is that of a nested run, which takes turns with the runs that are not around it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) nested: bool,
+    /// The levels around a nested run. It enters the lease of an owner only while one of them is there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) inside: Vec<LevelId>,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+impl Terms {
+    /// Returns whether the request has no terms, not even those of a newer version.
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the ttl of a lease that belongs to its owner.
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        self.ttl_ms.map(Duration::from_millis)
+    }
+
+    /// Returns the build number that counts for the key once the request is granted.
+    pub(crate) fn counted_sequence(&self) -> Option<u64> {
+        self.sequence.filter(|_| !self.tentative)
+    }
+
+    /// Returns whether a re-entry with these terms is that of a run into the lease of its owner.
+    pub(crate) const fn is_step(&self) -> bool {
+        self.owner.is_some() && self.ttl_ms.is_none()
+    }
+
+    /// Returns whether a re-entry with these terms starts a command.
+    pub(crate) const fn is_inner_run(&self) -> bool {
+        self.nested || self.is_step()
+    }
+
+    /// Returns the rank of a waiter while the key is paused. A lower rank stands further ahead.
+    pub(super) const fn rank_in_pause(&self) -> u8 {
+        match (self.ignore_pause, self.first) {
+            (true, true) => 0,
+            (true, false) => 1,
+            (false, _) => 2,
+        }
+    }
+}
+
+/// Writes a number as text, since the script of Redis would round it.
+#[expect(clippy::ref_option, reason = "serde passes a reference")]
+fn write_digits<S: Serializer>(number: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {
+    number.map(|number| number.to_string()).serialize(serializer)
+}
+
+fn read_digits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    String::deserialize(deserializer)?.parse().map(Some).map_err(de::Error::custom)
+}
+
+/// What a loop of `dlock cron` tells the store about itself, in its lease on the key of its group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostReport {
+    pub(crate) group: Key,
+    /// How many hosts the group must have.
+    pub(crate) minimum: u32,
+    pub(crate) version: String,
+    /// When the loop has started, by the clock of its host.
+    pub(crate) since: Timestamp,
+    /// The checksum of the jobs that it has loaded.
+    pub(crate) checksum: u16,
+    /// Whether it cannot load its present file.
+    pub(crate) is_broken: bool,
+    /// Whether it only waits for its running jobs.
+    pub(crate) is_ending: bool,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+impl HostReport {
+    /// The time between two reports of a loop.
+    pub(crate) const INTERVAL: Duration = Duration::from_mins(5);
+
+    /// How long the entry of a loop outlasts its last report.
+    pub(crate) const TTL: Duration = Duration::from_mins(15);
 }

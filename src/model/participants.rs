@@ -1,15 +1,13 @@
-//! The holders and the waiters in a record. The rules for the format in [`super::record`] apply to them, too.
+//! The holders and the waiters in a record. The rules for the format in `record.rs` apply to them, too.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::fields::Unknown;
-use super::history::{CommandExit, Event, EventKind};
-use super::owner::OwnerInfo;
-use super::record::Ticket;
-use super::turns::InnerRun;
-use super::{Fence, Lazy, LeaseId, LevelId, Mode, Timestamp};
+use super::owner::{Build, TERMS_START};
+use super::{CommandExit, Event, EventKind, Fence, Lazy, LeaseId, LevelId, Mode, OwnerInfo, Terms, Ticket, Timestamp};
 
 /// A lease that holds a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -125,6 +123,10 @@ impl Level {
     pub(super) fn new(id: LevelId, ticket: Ticket, until: Option<Timestamp>) -> Self {
         Self { id, ticket, until, step: None, run: None, unknown: Unknown::new() }
     }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.shared)
+    }
 }
 
 impl Holder {
@@ -207,5 +209,73 @@ impl Holder {
             secondary: false,
             unknown: Unknown::new(),
         }
+    }
+
+    /// Returns the terms of the holder.
+    pub(crate) const fn terms(&self) -> &Terms {
+        &self.info.terms
+    }
+
+    /// Returns the build that uses the lease: that of the step inside, or else the one that has acquired it.
+    pub(super) fn build(&self) -> Option<Build> {
+        match self.steps().find_map(|step| step.sequence) {
+            Some(number) => Some(Build { main: None, number }),
+            None => self.info.build(),
+        }
+    }
+
+    /// Returns whether a keeper holds this lease for a script.
+    pub(crate) const fn has_keeper(&self) -> bool {
+        self.info.has_keeper
+    }
+
+    /// Returns whether this lease belongs to `owner`, who has not given it up. Runs with that name may enter it.
+    pub(crate) fn belongs_to(&self, owner: &str) -> bool {
+        let terms = self.terms();
+        terms.owner.as_deref() == Some(owner) && terms.ttl_ms.is_some() && self.has_first_level() && !self.revoked
+    }
+
+    /// Returns whether a request with these terms may enter this lease, if it fits.
+    pub(super) fn is_open_to(&self, terms: &Terms) -> bool {
+        if self.is_cooling() || self.revoked {
+            return false;
+        }
+        // The lease of an owner outlasts the step that has started a nested run.
+        let needs_step = self.terms().ttl_ms.is_some() && !terms.inside.is_empty();
+        let is_inside = !needs_step || self.levels.iter().any(|level| terms.inside.contains(&level.id));
+        is_inside && terms.owner.as_deref().is_none_or(|owner| self.belongs_to(owner))
+    }
+
+    /// Returns whether this holder keeps out a request with these terms in any mode.
+    pub(crate) fn excludes(&self, terms: &Terms) -> bool {
+        if self.pause.is_some() {
+            return !terms.ignore_pause;
+        }
+        terms.replace && self.revoked || terms.owner.is_some() && self.terms().owner == terms.owner
+    }
+}
+
+/// A run that has entered a lease.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct InnerRun {
+    /// Its process and its terms.
+    pub(crate) info: OwnerInfo,
+    /// Whether other shared runs may be inside beside it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) shared: bool,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+impl Waiter {
+    /// Returns whether the waiter has any terms. Such a waiter stays in the record, however long the queue is.
+    pub(crate) fn has_terms(&self) -> bool {
+        self.info.may_contain(TERMS_START) && !self.info.terms.is_empty()
+    }
+
+    /// Returns the terms of the waiter. Most waiters have none, and their `info` is not parsed for that.
+    pub(crate) fn terms(&self) -> &Terms {
+        static NONE: LazyLock<Terms> = LazyLock::new(Terms::default);
+        if self.info.may_contain(TERMS_START) { &self.info.terms } else { &NONE }
     }
 }

@@ -7,11 +7,9 @@
 use std::time::Duration;
 
 use super::fields::Unknown;
-use super::history::{Event, EventKind};
-use super::owner::OwnerInfo;
-use super::participants::Holder;
-use super::record::Record;
-use super::{Clock, Fence, Key, LeaseId, LevelId, Mode, Released, Timestamp};
+use super::{
+    Clock, Event, EventKind, Fence, Holder, Key, LeaseId, LevelId, Mode, OwnerInfo, Record, Released, Timestamp,
+};
 
 /// A request to grant no key that matches a pattern.
 #[derive(Clone, Debug, PartialEq)]

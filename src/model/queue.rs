@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use super::fields::Unknown;
-use super::participants::Waiter;
-use super::record::Record;
-use super::request::{AcquireRequest, AcquireResult};
-use super::terms::Terms;
-use super::{Mode, Timestamp};
+use super::{AcquireRequest, AcquireResult, Holder, Mode, Record, Terms, Timestamp, Waiter};
 
 /// The time that a waiter has to take the key when it is its turn. Afterwards it is removed from the queue.
 ///
@@ -155,5 +151,17 @@ impl Record {
             // If the clock was set back, the offer must not last longer.
             waiter.offered_at = offered.then(|| waiter.offered_at.map_or(now, |since| since.min(now)));
         }
+    }
+
+    /// Returns the next time at which a lease, a waiter or an offer expires.
+    ///
+    /// No client announces such a change, so waiters have to look at the record again at that time.
+    #[must_use]
+    pub fn next_end(&self) -> Option<Timestamp> {
+        let levels = self.holders.iter().flat_map(|holder| &holder.levels).filter_map(|level| level.until);
+        let cooling = self.holders.iter().filter(|holder| holder.is_cooling()).filter_map(Holder::ends_at);
+        let waiters = self.queue.iter().filter_map(|waiter| waiter.until);
+        let offers = self.queue.iter().filter_map(|waiter| waiter.offered_at).map(|since| since.after(OFFER));
+        levels.chain(cooling).chain(waiters).chain(offers).min().map(|end| end.after(self.grace))
     }
 }

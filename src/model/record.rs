@@ -13,31 +13,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::event_log::{EventBatch, EventLog};
 use super::fields::Unknown;
-use super::history::{Event, EventKind};
-use super::known_owners::KnownOwner;
-use super::obstacle::Removal;
-use super::owner::OwnerInfo;
-use super::refused_run::RefusedRun;
 use super::{
-    Dismissed, Fence, Forgotten, Holder, Key, Lazy, LeaseId, LevelId, LevelState, Mark, Schedule, Starts, Tally,
-    Timestamp, Waiter,
+    Dismissed, Event, EventBatch, EventLog, Fence, Forgotten, Holder, Key, Lazy, LeaseId, LevelId, LevelState, Mark,
+    OwnerInfo, RefusedRun, Schedule, Starts, Tally, Ticket, Timestamp, Waiter,
 };
 
 /// The layout of [`Record`] that this version writes. It leaves a record with a higher layout untouched, see above.
 pub const LAYOUT: u32 = 1;
-
-/// The maximum number of events in a record, besides a grant that is the last one.
-pub const MAX_EVENTS: usize = 32;
-
-/// The maximum number of unlocks and pauses that are kept apart from other events.
-pub const MAX_INTERVENTIONS: usize = 8;
-
-/// A number that identifies a level or a waiter of a key.
-///
-/// Tickets rise and are never used twice, so a store can assign a liveness signal to a ticket.
-pub type Ticket = u64;
 
 /// Everything that a store keeps for one key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,7 +35,7 @@ pub struct Record {
     pub last_ticket: Ticket,
     /// The leases that hold the key, in the order of their grants. A lease without levels is cooling.
     pub holders: Vec<Holder>,
-    /// The last [`MAX_EVENTS`] events, oldest first.
+    /// The last [`MAX_EVENTS`](super::MAX_EVENTS) events, oldest first.
     pub events: EventLog,
     /// Statistics since the record was created.
     pub counters: Counters,
@@ -95,7 +78,7 @@ pub struct Record {
     /// When a user last removed the past of the key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) forgotten: Option<Forgotten>,
-    /// The last [`MAX_INTERVENTIONS`] unlocks and pauses, oldest first. Runs push them out of `events`, but not from here.
+    /// The last [`MAX_INTERVENTIONS`](super::MAX_INTERVENTIONS) unlocks and pauses, oldest first. Runs push them out of `events`, but not from here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub interventions: Vec<Event>,
     /// The last runs that did not get the key, one for each host.
@@ -297,34 +280,6 @@ impl Record {
         self.holders.iter().any(|holder| holder.hold_until.is_some() || holder.levels.iter().any(|l| l.until.is_some()))
     }
 
-    /// Returns the events since the state `before`, without those that are older than `since`.
-    pub fn events_after<'a>(&'a self, before: Option<&Self>, since: Timestamp) -> impl Iterator<Item = &'a Event> {
-        let position = |known: &Event| self.events.iter().rposition(|event| event.tells_the_same_as(known));
-        // The last events of `before` may be missing here. A reader adds the expiry that it notices, but does not store
-        // it.
-        let last_known = before.and_then(|before| before.events.iter().rev().find_map(position));
-        self.events.iter().skip(last_known.map_or(0, |index| index + 1)).filter(move |event| event.at >= since)
-    }
-
-    /// Returns the user who unlocked this lease, or `None` if the record has no such event.
-    #[must_use]
-    pub fn unlocked_by(&self, lease: LeaseId) -> Option<&OwnerInfo> {
-        let is_unlock = |event: &&Event| event.lease == lease.short() && event.by.is_some();
-        self.interventions.iter().chain(&self.events).rev().find(is_unlock).and_then(|event| event.by.as_ref())
-    }
-
-    /// Returns the next time at which a lease, a waiter or an offer expires.
-    ///
-    /// No client announces such a change, so waiters have to look at the record again at that time.
-    #[must_use]
-    pub fn next_end(&self) -> Option<Timestamp> {
-        let levels = self.holders.iter().flat_map(|holder| &holder.levels).filter_map(|level| level.until);
-        let cooling = self.holders.iter().filter(|holder| holder.is_cooling()).filter_map(Holder::ends_at);
-        let waiters = self.queue.iter().filter_map(|waiter| waiter.until);
-        let offers = self.queue.iter().filter_map(|waiter| waiter.offered_at).map(|since| since.after(super::OFFER));
-        levels.chain(cooling).chain(waiters).chain(offers).min().map(|end| end.after(self.grace))
-    }
-
     /// Returns whether the records differ in more than the expiry times, which change with every renewal.
     #[must_use]
     pub fn differs_from(&self, other: &Self) -> bool {
@@ -371,59 +326,40 @@ impl Record {
         self.schedule.is_some() || self.sequence.is_some()
     }
 
-    /// Returns all events that are known, oldest first.
-    #[must_use]
-    pub fn known_events(&self) -> Vec<&Event> {
-        let is_extra = |extra: &&Event| !self.events.iter().any(|event| event.tells_the_same_as(extra));
-        let withdrawn: Vec<&Event> = self.events.iter().filter(|event| event.withdrawn).collect();
-        let has_counted =
-            |event: &&Event| withdrawn.iter().all(|other| (&other.lease, other.fence) != (&event.lease, event.fence));
-        let mut known: Vec<&Event> =
-            self.interventions.iter().filter(is_extra).chain(self.events.iter().filter(has_counted)).collect();
-        known.sort_by_key(|event| event.at);
-        known
-    }
-
-    /// Returns the time of the oldest event, if newer ones have pushed others out.
-    pub(crate) fn history_is_cut_at(&self) -> Option<Timestamp> {
-        let grants = self.events.iter().filter(|event| event.kind == EventKind::Granted).count();
-        if self.events.len() < MAX_EVENTS || grants as u64 >= self.counters.grants {
-            return None;
-        }
-        self.events.iter().map(|event| event.at).min()
-    }
-
-    pub(super) fn push_intervention(&mut self, event: Event) {
-        self.interventions.push(event);
-        self.interventions.drain(..self.interventions.len().saturating_sub(MAX_INTERVENTIONS));
-    }
-
     /// Raises the last ticket for a change that leaves the fence as it is. Both together tell which copy of a record is newer.
     pub(super) fn count_change(&mut self) {
         self.last_ticket += 1;
     }
 
-    pub(super) fn push_event(&mut self, event: Event) {
-        // A user may unlock a key that is cooling after the end of its run.
-        if event.ends_attempt() && self.attempt.as_ref().is_none_or(|last| last.fence != event.fence) {
-            self.attempt = Some(Box::new(event.clone()));
-        }
-        let limit = event.limit_of_history();
-        self.events.push(event, limit);
+    /// Returns the leases that keepers hold for scripts.
+    pub(crate) fn kept_leases(&self) -> Vec<Holder> {
+        self.holders.iter().filter(|holder| holder.has_keeper()).cloned().collect()
     }
 
-    /// Returns whether nothing has happened to the key since the grant to this holder.
-    pub(crate) fn is_last_event(&self, holder: &Holder) -> bool {
-        let is_alone = self.holders.iter().all(|other| other.lease == holder.lease || other.pause.is_some());
-        is_alone && holder.fence == self.fence && !holder.revoked && holder.pause.is_none()
+    /// Returns whether the records differ in more than their expiry times and their marks, which no output shows.
+    pub(crate) fn differs_visibly_from(&self, other: &Self) -> bool {
+        Self { marks: other.marks.clone(), last_ticket: other.last_ticket, ..self.clone() }.differs_from(other)
     }
 }
 
-impl Event {
-    /// Returns how many events a record keeps while this is the last one.
-    ///
-    /// A grant pushes no event out, because it is removed again if its holder starts no command.
-    pub(crate) fn limit_of_history(&self) -> usize {
-        MAX_EVENTS + usize::from(self.kind == EventKind::Granted)
-    }
+/// A waiter that a user has removed, or a keeper whose lease a user has released. It has not released its level itself yet.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Removal {
+    pub(crate) lease: LeaseId,
+    pub(super) at: Timestamp,
+    pub(super) by: OwnerInfo,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
+}
+
+/// An owner that has acquired a key. A run of such an owner needs its lease, and never takes a new one.
+///
+/// An owner is noted when its lease begins. So it does not matter how that lease ends, or which version of dlock ends it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct KnownOwner {
+    pub(crate) name: String,
+    /// The fencing token of its lease.
+    pub(crate) fence: Fence,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
 }

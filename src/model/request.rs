@@ -2,46 +2,7 @@
 
 use std::time::Duration;
 
-use super::owner::OwnerInfo;
-use super::participants::Holder;
-use super::record::Ticket;
-use super::{Fence, LeaseId, LevelId, Mode, Timestamp};
-
-/// The clock of a store, and what the store knows about the liveness of holders and waiters.
-pub trait Clock {
-    /// Returns the current time of the store.
-    fn now(&self) -> Timestamp;
-
-    /// Returns whether the store sees that the owner of this ticket is alive.
-    ///
-    /// This is only called for levels and waiters that do not expire by time.
-    fn attends(&self, ticket: Ticket, role: Role) -> bool;
-
-    /// Returns the last time at which the store knows the holders to have been alive, or `None` if it keeps no such time.
-    fn last_sign_of_life(&self) -> Option<Timestamp> {
-        None
-    }
-}
-
-/// A clock that stands still, for stores in which everything expires by time.
-impl Clock for Timestamp {
-    fn now(&self) -> Timestamp {
-        *self
-    }
-
-    fn attends(&self, _: Ticket, _: Role) -> bool {
-        false
-    }
-}
-
-/// The purpose of a ticket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Role {
-    /// The owner waits for the key.
-    Waiting,
-    /// The owner holds the key.
-    Holding,
-}
+use super::{Fence, Holder, LeaseId, LevelId, Mode, OwnerInfo, Terms, Timestamp};
 
 /// The argument of [`Record::acquire`](super::Record::acquire).
 #[derive(Clone, Debug)]
@@ -71,6 +32,13 @@ pub struct AcquireRequest {
     pub attended: bool,
     /// The process and the user that request the key.
     pub info: OwnerInfo,
+}
+
+impl AcquireRequest {
+    /// Returns the terms of the request.
+    pub(crate) const fn terms(&self) -> &Terms {
+        &self.info.terms
+    }
 }
 
 /// The proposed fence of a lease that several nodes vote on. Each node has a record of its own.
@@ -202,4 +170,58 @@ pub enum LevelState {
     Waiting(usize),
     /// It neither holds the key nor waits for it.
     Gone,
+}
+
+/// The answer of a store to an acquire request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Decision {
+    /// The caller holds the key. In the mode of slots, it has this slot, unless an older version has granted its lease.
+    Granted(Grant, Option<u32>),
+    /// The caller is in the queue.
+    Queued {
+        /// The number of waiters ahead of it, as far as the store knows.
+        place: usize,
+        /// The leases of keepers, of which one may be that of its own script. `None` if the answer does not name them.
+        kept: Option<Vec<Holder>>,
+    },
+    /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
+    Busy(Vec<Holder>, usize),
+    /// The request does not fit the key or the lease to re-enter.
+    Refused(Refusal),
+    /// The request may neither get the key nor wait for it.
+    Obstructed(Obstacle),
+}
+
+impl Decision {
+    /// Completes a released result. A grant takes the `slot`, and [`Refusal::Lost`] gives way to the `obstacle`.
+    pub(crate) fn new(result: AcquireResult, slot: Option<u32>, obstacle: Option<Obstacle>) -> Self {
+        match (result, obstacle) {
+            (AcquireResult::Granted(grant), _) => Self::Granted(grant, slot),
+            (AcquireResult::Queued(place), _) => Self::Queued { place, kept: None },
+            (AcquireResult::Busy(holders, waiting), _) => Self::Busy(holders, waiting),
+            (AcquireResult::Refused(Refusal::Lost), Some(obstacle)) => Self::Obstructed(obstacle),
+            (AcquireResult::Refused(refusal), _) => Self::Refused(refusal),
+        }
+    }
+}
+
+/// Why a request is refused.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Obstacle {
+    /// This user has removed the waiter from the queue, or has taken its place with `--replace`.
+    Removed(Box<OwnerInfo>),
+    /// The owner of the request has this lease already.
+    Owned(Box<Holder>),
+    /// The request is that of a run, and the lease of its owner has ended.
+    Ended,
+    /// The build with this higher number waits for the key, or has got it.
+    Superseded(u64, BuildState),
+}
+
+/// What a newer build does with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BuildState {
+    Waits,
+    Holds,
+    HasHeld,
 }

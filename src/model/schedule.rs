@@ -6,8 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
 use super::fields::Unknown;
-use super::history::{Event, EventKind};
-use super::record::Record;
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
 pub(crate) const MAX_AHEAD: Duration = Duration::from_mins(5);
@@ -123,22 +121,4 @@ pub(crate) struct Neighbours {
     pub(crate) previous: Timestamp,
     #[serde(flatten)]
     pub(crate) occurrence: Occurrence,
-}
-
-impl Record {
-    /// Stores the schedule of the key's job. Stores keep such a record until [`Record::forget`].
-    pub fn set_schedule(&mut self, schedule: &Schedule) {
-        if self.schedule.as_deref() != Some(schedule) {
-            self.schedule = Some(Box::new(schedule.clone()));
-            self.count_change();
-        }
-    }
-}
-
-impl Event {
-    /// Returns whether this is the end of a scheduled run that was not skipped.
-    pub(crate) fn ends_attempt(&self) -> bool {
-        (self.ending.is_some() || matches!(self.kind, EventKind::Expired | EventKind::Evicted))
-            && self.info.is_scheduled
-    }
 }

@@ -3,18 +3,138 @@
 //! The end of a lease changes it in the same write. Versions before 0.5.0 keep it, but count nothing. So it has the number of
 //! the leases that had ended at its last change, and a difference to the record's own number marks a time as partly known.
 
-use std::borrow::Cow;
-use std::fmt;
 use std::ops::Range;
+use std::{fmt, iter};
 
 use serde::{Deserialize, Serialize};
 
 use super::fields::Unknown;
-use super::periods::{Period, Periods, UNKNOWN, Unit};
-use super::{CommandExit, Event, EventKind, Fence, Forgotten, OwnerInfo, Record, RunResult, Timestamp};
+use super::{CommandExit, Event, EventKind, Fence, OwnerInfo, RunResult, Timestamp};
+
+/// The cell of a period about which nothing is known. Before other text, it says that this may be incomplete.
+pub(super) const UNKNOWN: &str = "?";
 
 /// The number of failures that are kept.
-const MAX_FAILURES: usize = 3;
+pub(super) const MAX_FAILURES: usize = 3;
+
+/// The length of a period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unit {
+    Hour,
+    Day,
+}
+
+/// An hour or a day.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Period {
+    unit: Unit,
+    /// The number of such periods between the epoch and its start.
+    number: u64,
+}
+
+/// A cell for each of the last hours and days, in UTC. `src/store/redis/lock.lua` writes the same text.
+///
+/// A row is the number of its newest period, and then each cell after a semicolon, newest first. It stays text, because each
+/// run changes only one cell.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Periods {
+    hours: String,
+    days: String,
+}
+
+impl Unit {
+    pub(crate) const ALL: [Self; 2] = [Self::Hour, Self::Day];
+
+    /// Returns how many periods a row has.
+    pub(crate) const fn kept(self) -> usize {
+        match self {
+            Self::Hour => 48,
+            Self::Day => 35,
+        }
+    }
+
+    const fn micros(self) -> u64 {
+        match self {
+            Self::Hour => 3_600_000_000,
+            Self::Day => 86_400_000_000,
+        }
+    }
+
+    pub(crate) const fn period_at(self, time: Timestamp) -> Period {
+        Period { unit: self, number: time.micros() / self.micros() }
+    }
+
+    /// Returns the last `count` periods up to that of `now`, oldest first.
+    pub(crate) fn last(self, count: usize, now: Timestamp) -> impl Iterator<Item = Period> {
+        let end = self.period_at(now).number + 1;
+        (end.saturating_sub(count as u64)..end).map(move |number| Period { unit: self, number })
+    }
+}
+
+impl Period {
+    pub(crate) const fn start(self) -> Timestamp {
+        Timestamp::from_micros(self.number.saturating_mul(self.unit.micros()))
+    }
+
+    pub(crate) const fn span(self) -> Range<Timestamp> {
+        self.start()..Self { number: self.number.saturating_add(1), ..self }.start()
+    }
+}
+
+impl Periods {
+    /// Returns rows that end at `time`, with the same text in each cell.
+    pub(crate) fn new(time: Timestamp, cell: &str) -> Self {
+        let [hours, days] = Unit::ALL.map(|unit| new_row(unit.period_at(time), cell));
+        Self { hours, days }
+    }
+
+    /// Returns the number of the newest period of a row, and its cells.
+    fn row(&self, unit: Unit) -> (u64, &str) {
+        let row = if unit == Unit::Hour { &self.hours } else { &self.days };
+        let (newest, cells) = row.split_once(';').unwrap_or_default();
+        (newest.parse().unwrap_or_default(), cells)
+    }
+
+    const fn row_mut(&mut self, unit: Unit) -> &mut String {
+        match unit {
+            Unit::Hour => &mut self.hours,
+            Unit::Day => &mut self.days,
+        }
+    }
+
+    pub(super) fn newest(&self, unit: Unit) -> Period {
+        Period { unit, number: self.row(unit).0 }
+    }
+
+    /// Returns the cell of a period. It is empty after the end of the row, and unknown before its start.
+    pub(crate) fn get(&self, period: Period) -> &str {
+        let (newest, cells) = self.row(period.unit);
+        let Some(age) = newest.checked_sub(period.number) else { return "" };
+        cells.split(';').nth(age.try_into().unwrap_or(usize::MAX)).unwrap_or(UNKNOWN)
+    }
+
+    /// Replaces the cell of a period. If that is newer than all others, the cells between them get the text `between`.
+    pub(crate) fn set(&mut self, period: Period, cell: &str, between: &str) {
+        let kept = period.unit.kept();
+        if self.row(period.unit).0.saturating_sub(period.number) >= kept as u64 {
+            // The row comes from a clock that was far ahead.
+            *self.row_mut(period.unit) = new_row(period, UNKNOWN);
+        }
+        let (newest, cells) = self.row(period.unit);
+        let distance = usize::try_from(newest.abs_diff(period.number)).unwrap_or(kept).min(kept);
+        let parts: Vec<&str> = if period.number > newest {
+            iter::once(cell).chain(iter::repeat_n(between, distance - 1)).chain(cells.split(';')).take(kept).collect()
+        } else {
+            let parts = cells.splitn(distance + 2, ';').enumerate();
+            parts.map(|(age, old)| if age == distance { cell } else { old }).collect()
+        };
+        *self.row_mut(period.unit) = format!("{};{}", newest.max(period.number), parts.join(";"));
+    }
+}
+
+fn new_row(newest: Period, cell: &str) -> String {
+    newest.number.to_string() + &format!(";{cell}").repeat(newest.unit.kept())
+}
 
 /// The leases that have ended in a period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,15 +170,15 @@ pub(crate) struct Tally {
     /// The fence of the first lease that was counted.
     pub(crate) fence: Fence,
     /// The number of leases that had ended at the last change.
-    ended: u64,
+    pub(super) ended: u64,
     /// The number of all runs that have failed or were lost.
     pub(crate) failed: u64,
-    periods: Periods,
+    pub(super) periods: Periods,
     /// The last of these runs, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) failures: Vec<Failure>,
     #[serde(flatten)]
-    unknown: Unknown,
+    pub(super) unknown: Unknown,
 }
 
 impl Failure {
@@ -93,7 +213,7 @@ impl Counts {
     }
 
     /// Counts the end of a lease.
-    fn add(&mut self, end: &Event) {
+    pub(super) fn add(&mut self, end: &Event) {
         let count = match end.result() {
             Some(RunResult::Ok) => {
                 self.longest_ms = self.longest_ms.max(end.micros / 1000);
@@ -139,14 +259,14 @@ impl Tally {
     }
 
     /// Marks the periods from the last change to `time` as partly known.
-    fn mark_gap(&mut self, time: Timestamp) {
+    pub(super) fn mark_gap(&mut self, time: Timestamp) {
         for period in Unit::ALL.map(|unit| [self.periods.newest(unit), unit.period_at(time)]).concat() {
             let counts = Counts { is_partial: true, ..self.counts(period) };
             self.periods.set(period, &counts.to_string(), UNKNOWN);
         }
     }
 
-    fn add(&mut self, end: &Event) {
+    pub(super) fn add(&mut self, end: &Event) {
         for period in Unit::ALL.map(|unit| unit.period_at(end.at)) {
             let mut counts = self.counts(period);
             counts.add(end);
@@ -165,101 +285,6 @@ impl Tally {
             });
             self.failures.drain(..self.failures.len().saturating_sub(MAX_FAILURES));
         }
-    }
-}
-
-impl Record {
-    fn ended_leases(&self) -> u64 {
-        let held = self.holders.iter().filter(|holder| !holder.is_cooling()).count();
-        self.counters.grants.saturating_sub(held as u64)
-    }
-
-    /// Returns the stored tally, unless it is damaged or forgotten.
-    fn valid_tally(&self) -> Option<&Tally> {
-        self.tally.as_deref().filter(|tally| !tally.fence.is_none() && !self.has_forgotten(tally.fence))
-    }
-
-    /// Returns the tally, in which the time since its last change is partly known if leases have ended without it.
-    pub(crate) fn tally(&self) -> Option<Cow<'_, Tally>> {
-        let mut tally = Cow::Borrowed(self.valid_tally()?);
-        if tally.ended != self.ended_leases() {
-            let newest = tally.periods.newest(Unit::Hour).start();
-            tally.to_mut().mark_gap(self.last_change().max(newest));
-        }
-        Some(tally)
-    }
-
-    /// Replaces the tally by an empty one, which knows that it has missed no lease since the key was `forgotten`.
-    pub(super) fn restart_tally(&mut self, forgotten: Forgotten) {
-        let fence = Fence(forgotten.fence.0.saturating_add(1));
-        let periods = Periods::new(forgotten.at, "");
-        self.tally = Some(Tally { fence, ended: self.ended_leases(), periods, ..Tally::default() }.into());
-    }
-
-    /// Returns the leases that have ended in a span, as far as the record still has their events.
-    pub(crate) fn counts_in_events(&self, span: &Range<Timestamp>) -> Counts {
-        let mut counts = Counts::default();
-        for (index, end) in self.events.iter().enumerate().filter(|(_, end)| span.contains(&end.at)) {
-            // An unlock of a key that is cooling ends no run.
-            if !self.events.range(..index).any(|earlier| earlier.fence == end.fence && earlier.result().is_some()) {
-                counts.add(end);
-            }
-        }
-        counts
-    }
-
-    /// Counts a lease whose last level has just been removed.
-    pub(super) fn count_end(&mut self, end: &Event) {
-        let ended = self.ended_leases();
-        let before = ended.saturating_sub(1);
-        let mut tally = self.valid_tally().cloned().unwrap_or_else(|| {
-            let periods = Periods::new(end.at, if before == 0 { "" } else { UNKNOWN });
-            Tally { fence: end.fence, ended: before, periods, ..Tally::default() }
-        });
-        if tally.ended != before {
-            tally.mark_gap(end.at);
-        }
-        tally.add(end);
-        self.tally = Some(Tally { ended, ..tally }.into());
-    }
-
-    /// Takes the highest counts of the merged events and the `nodes` of a quorum, since each node may have missed runs.
-    ///
-    /// A node that has missed a release counts that lease as lost. So a loss only counts if a majority may have seen it.
-    pub(crate) fn merge_tallies(&mut self, nodes: &[Self], may_be_majority: impl Fn(usize) -> bool) {
-        let tallies: Vec<_> = nodes.iter().filter_map(Self::tally).collect();
-        let Some(mut merged) = tallies.iter().min_by_key(|tally| tally.fence).map(|tally| Tally::clone(tally)) else {
-            self.tally = None;
-            return;
-        };
-        let agreed = |numbers: Vec<u64>| {
-            let is_agreed = |number: &&u64| may_be_majority(numbers.iter().filter(|other| other >= number).count());
-            numbers.iter().filter(is_agreed).max().or(numbers.iter().min()).copied().unwrap_or_default()
-        };
-        for unit in Unit::ALL {
-            let end = agreed(tallies.iter().map(|tally| tally.periods.newest(unit).start().micros()).collect());
-            for period in unit.last(unit.kept(), Timestamp::from_micros(end)) {
-                let cells: Vec<Counts> = tallies.iter().map(|tally| tally.counts(period)).collect();
-                let mut counts =
-                    cells.iter().fold(self.counts_in_events(&period.span()), |all, cell| all.combine(*cell, u64::max));
-                counts.lost = agreed(cells.iter().map(|cell| cell.lost).collect());
-                counts.is_partial = agreed(cells.iter().map(|cell| cell.is_partial.into()).collect()) > 0;
-                if counts != merged.counts(period) || period.start().micros() == end {
-                    merged.periods.set(period, &counts.to_string(), "");
-                }
-            }
-        }
-        let failures = || tallies.iter().flat_map(|tally| &tally.failures);
-        let is_real = |failure: &&Failure| {
-            let witnesses = failures().filter(|other| other.fence == failure.fence).count();
-            failure.exit.or(failure.signal).is_some() || may_be_majority(witnesses)
-        };
-        merged.failures = failures().filter(is_real).cloned().collect();
-        merged.failures.sort_by_key(|failure| failure.fence);
-        merged.failures.dedup_by_key(|failure| failure.fence);
-        merged.failures.drain(..merged.failures.len().saturating_sub(MAX_FAILURES));
-        merged.failed = agreed(tallies.iter().map(|tally| tally.failed).collect());
-        self.tally = Some(Tally { ended: self.ended_leases(), ..merged }.into());
     }
 }
 

@@ -18,7 +18,7 @@ use crate::config::CRON_TZ;
 use crate::crontab::calls::{self, Call};
 use crate::crontab::conversion::{DISPATCHER_OPTIONS, is_dispatcher};
 use crate::crontab::wrappers::is_assignment;
-use crate::crontab::{self, Crontab, Entry, Remark, Variable, false_alarms, is_in, variables_above};
+use crate::crontab::{self, Crontab, Entry, Remark, Variable, is_in, variables_above};
 use crate::os::sys;
 use crate::run::Search;
 
@@ -80,10 +80,10 @@ fn of_command(command: &str, variables: &BTreeMap<&str, &OsStr>) -> Vec<String> 
     let is_locked_dispatcher = calls.iter().any(Call::is_dispatcher) && calls.iter().any(Call::is_locked);
     let is_one_word = calls.first().is_some_and(|call| matches!(&call.words[..], [word] if is_whole_command(word)));
     let findings = [
-        (false_alarms::has_guard(&calls), GUARD),
-        (false_alarms::has_impatient_flock(&calls) && !is_locked_dispatcher, FLOCK),
+        (calls::has_guard(&calls), GUARD),
+        (calls::has_nonblocking_flock(&calls) && !is_locked_dispatcher, FLOCK),
         (is_locked_dispatcher, LOCKED_DISPATCHER),
-        (false_alarms::has_last_filter(&calls), FILTER),
+        (calls::has_last_filter(&calls), FILTER),
         (command.trim_start().starts_with(['"', '\'']) && is_one_word, QUOTED),
     ];
     let mut messages: Vec<String> =

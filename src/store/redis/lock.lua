@@ -224,7 +224,7 @@ local function time_to_keep(values, its_events)
   return int(math.min(math.max(math.ceil(left / 1000000), 1), KEPT))
 end
 
--- Returns the terms in the data of a user, as in src/model/terms.rs.
+-- Returns the terms in the data of a user, as in src/model/owner.rs.
 local function terms_of(info) return info:find('"terms":{', 1, true) and cjson.decode(info).terms or {} end
 
 -- Compares two build numbers, which are strings and may be missing.
@@ -285,7 +285,7 @@ end
 
 local function is_scheduled(hold) return hold.info:find('"scheduled":', 1, true) end
 
--- Keeps the end of a scheduled run apart from the events, as in src/model/record.rs.
+-- Keeps the end of a scheduled run apart from the events, as in src/model/past.rs.
 local function note_attempt(hold, text)
   if not is_scheduled(hold) then return end
   local last = changed.attempt or fields.attempt
@@ -338,7 +338,7 @@ end
 
 local function later(span) return int(now + tonumber(span)) end
 
--- The tally, as in src/model/tally.rs, src/model/outcome.rs and src/model/periods.rs ------------------------
+-- The tally, as in src/model/tally.rs, src/model/history.rs and src/model/past.rs ---------------------------
 
 -- The places of the numbers in a cell.
 local OK, FAILED, LOST, HELD, LONGEST = 1, 2, 3, 4, 5
@@ -539,7 +539,7 @@ do
   end
 end
 
--- Obstacles, as in src/model/obstacle.rs --------------------------------------------------------------------
+-- Obstacles, as in src/model/terms.rs -----------------------------------------------------------------------
 
 local belongs_to, is_kept_out, may_supersede, obstacle, dismiss_all
 local apply_terms, note_owner, take_back, note_removal, remove_waiter
@@ -560,7 +560,7 @@ do
     return {'refused', 'lost', state, newest}
   end
 
-  -- Returns whether an owner has acquired the key, as in src/model/known_owners.rs.
+  -- Returns whether an owner has acquired the key, as in src/model/terms.rs.
   local function is_known(name)
     local since = fields.forgotten and cjson.decode(fields.forgotten).fence or -1
     for _, owner in ipairs(cjson.decode(fields.owners or '[]')) do
@@ -870,7 +870,7 @@ do
     return int(own)
   end
 
-  -- Returns the number of levels around a run that enters a hold, and whether it has to wait, as in src/model/turns.rs.
+  -- Returns the number of levels around a run that enters a hold, and whether it has to wait, as in src/model/reentry.rs.
   local function look_around(hold, terms, shares_turn)
     local around, depth, has_rival = {}, 0, false
     for _, id in ipairs(terms.inside or {}) do around[id] = true end
@@ -991,14 +991,14 @@ do
     return build_of(hold.info)
   end
 
-  -- Tells whether a run with a schedule may stop a holder, as in src/model/replace.rs.
+  -- Tells whether a run with a schedule may stop a holder, as in src/model/terms.rs.
   local function is_for_time_before(hold, time)
     if not is_scheduled(hold) then return tonumber(hold.asked_at) < time end
     local starts = fields.starts and cjson.decode(fields.starts)
     return starts and tonumber(starts.fence) == tonumber(hold.fence) and tonumber(starts.time) < time
   end
 
-  -- Makes room for a request with --replace, as in src/model/replace.rs.
+  -- Makes room for a request with --replace, as in src/model/terms.rs.
   local function replace(ask)
     local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
     local number, main = build_of(ask.info)
@@ -1084,7 +1084,7 @@ do
     return {'until', level['until']}
   end
 
-  -- Notes how a level has ended, as in src/model/success.rs. Returns the event for the end of its lease, and its ending.
+  -- Notes how a level has ended, as in src/model/past.rs. Returns the event for the end of its lease, and its ending.
   local function note_ending(hold, id, own)
     local is_outermost, ending = id == hold.lease, hold.ending or own
     local is_job = hold.mode == 'exclusive' and (is_outermost or hold.ending)
@@ -1207,7 +1207,7 @@ do
     return {'paused'}
   end
 
-  -- Removes the past of a free key, as in src/model/forget.rs. `job_fields` has the names of its job's fields, with blanks.
+  -- Removes the past of a free key, as in src/model/past.rs. `job_fields` has the names of its job's fields, with blanks.
   function forget(state, job_fields)
     for _, hold in ipairs(holds) do
       if not hold.pause then return {'held'} end
@@ -1520,7 +1520,7 @@ if is_listed and (volatile or #gone > 0 or next(changed)) then
 end
 if answer[1] == 'granted' then retire() end
 if #noted > 0 then
-  -- A grant pushes no event out, as in src/model/record.rs.
+  -- A grant pushes no event out, as in src/model/history.rs.
   local limit = MAX_EVENTS + (noted[#noted]:find('"kind":"granted"', 1, true) and 1 or 0)
   call('LPUSH', events, unpack(noted, math.max(1, #noted - limit + 1)))
   call('LTRIM', events, 0, limit - 1)

@@ -1,18 +1,18 @@
-//! The rule of `--schedule`: whether a run starts the command for the latest scheduled time.
+//! The rules of `--schedule` and `--once-per`: whether a run starts the command of its job.
 
 use std::time::Duration;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, OpenTimes};
 use super::change::{Coverage, covers};
-use super::open_times::OpenTimes;
 use super::registration::Registration;
 use super::turn::Turn;
 use super::{
-    Calendar, Cause, Check, Decision, JobState, Late, Memory, OnBusy, Replacement, Stage, Start, Timetable, Verdict,
-    Writes, missed, warnings,
+    Calendar, Cause, Check, Decision, JobState, Late, Memory, OnBusy, Replacement, Rule, Stage, Start, Timetable,
+    Verdict, Writes, missed, warnings,
 };
 use crate::model::{
-    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, MarkName, Occurrence, Starts, Timestamp,
+    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, Key, MAX_AHEAD, MarkName, Occurrence, Record, Starts,
+    Timestamp,
 };
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
@@ -24,8 +24,58 @@ const FAILURE_HOLD: Duration = Duration::from_secs(50);
 /// The end of a window, in which cron may not start dlock again.
 const LAST_TICK: Duration = Duration::from_mins(10);
 
-/// Decides about a run with a schedule.
-pub(super) fn decide<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision<'a> {
+impl<'a> Check<'a> {
+    /// Returns whether the run goes on, and what it has to write and to print.
+    pub(crate) fn decide(self) -> Decision<'a> {
+        match &self.line.rule {
+            Rule::Within(length) => decide_within(self, *length),
+            Rule::Scheduled(timetable) => decide_scheduled(self, timetable),
+        }
+    }
+
+    /// Returns how a run would end whose first check this is, if no other run came between. Nothing has to be written.
+    ///
+    /// The verdict is [`Verdict::Due`] if the run does not get its keys, or starts without a scheduled time.
+    pub(crate) fn predict(self, gets_keys: bool) -> Decision<'a> {
+        let mut decision = self.decide();
+        if gets_keys && matches!(decision.verdict, Verdict::Due) && decision.writes.pass.is_none() {
+            let holding = Self { stage: Stage::Holding, is_first: false, memory: decision.memory, ..self }.decide();
+            decision = Decision { warnings: decision.warnings, ..holding };
+        }
+        if decision.writes.pass.is_some() {
+            decision.verdict = Verdict::Skipped(Cause::Turn);
+        }
+        decision
+    }
+}
+
+/// Decides about a run with `--once-per`, which is skipped if a run of the key has succeeded within `period`.
+fn decide_within(check: Check, period: Duration) -> Decision {
+    let mut decision = Decision {
+        verdict: Verdict::Due,
+        occurrence: None,
+        coverage: Coverage::default(),
+        replacement: Replacement::All,
+        writes: Writes::default(),
+        warnings: Vec::new(),
+        memory: check.memory,
+    };
+    let Some(success) = check.record.last_success() else { return decision };
+    let now = check.clocks.store;
+    let ago = now.since(success.at);
+    // Clocks of whole seconds may disagree by one.
+    let is_over = ago >= period + check.clocks.grain * 2;
+    let is_of_wrong_clock = success.at.since(now) >= period;
+    if !is_over && !is_of_wrong_clock {
+        decision.verdict = Verdict::Skipped(Cause::DoneWithin { success, ago, left: period.saturating_sub(ago) });
+        // Any command counts as this kind of job, so the command gets no warning.
+        decision.warnings.extend(warnings::emptied_file(check, success));
+    }
+    decision
+}
+
+/// Decides whether a run with a schedule starts the command for the latest scheduled time.
+fn decide_scheduled<'a>(check: Check<'a>, timetable: &'a Timetable) -> Decision<'a> {
     let job = check.job();
     let calendar = &timetable.calendar;
     let memory = remember(check, timetable);
@@ -362,5 +412,26 @@ impl<'a> ScheduledRun<'a> {
             .filter(|starts| limits.are_used_up(starts.count) || self.check.job().is_dismissed(starts.time));
         let after_starts = used_up.and(self.coverage.starts).and_then(|time| calendar.next_after(time));
         first.max(after_starts.unwrap_or_default())
+    }
+}
+
+/// Returns the time from which a scheduled run with `--replace` spares holders, if it takes a key of `--also` first.
+///
+/// The store only sees the record of that further key, which does not tell for which time the job runs. So the run stops only
+/// the holders that its `records` show.
+///
+/// `main` is the key of the job, and `time` the first scheduled time whose attempt it must not stop.
+pub(crate) fn spares_since_at_further_key(records: &[Record], main: &Key, time: Timestamp) -> Timestamp {
+    let holders = || records.iter().flat_map(|record| &record.holders).filter(|holder| holder.pause.is_none());
+    let after_last = holders().map(|holder| holder.asked_at.just_after()).max().unwrap_or_default();
+    let job = records.iter().find(|record| record.key == *main);
+    let attempt = job.and_then(|job| job.holders.iter().find(|holder| holder.info.is_scheduled));
+    // No host may run the job for a time that is further ahead of the store.
+    let is_on_its_way =
+        |holder: &Holder| holder.info.job_of.as_ref() == Some(main) && time.since(holder.asked_at) <= MAX_AHEAD;
+    match job.zip(attempt) {
+        Some((job, attempt)) if job.is_for_time_before(attempt, time) => after_last,
+        None if !holders().any(is_on_its_way) => after_last.min(time),
+        _ => Timestamp::default(),
     }
 }
