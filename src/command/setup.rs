@@ -131,8 +131,8 @@ fn assign_id(
         }
         // Only one client gets the key, and only while the store has no id.
         match connect::retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), &key, &claim))? {
-            Decision::Granted(..) => {}
-            Decision::Busy(holders, _)
+            Decision::Granted { .. } => {}
+            Decision::Busy { holders, .. }
                 if holders.iter().any(|it| it.pause.as_deref().is_some_and(|it| it != key.as_str())) =>
             {
                 let message = format!(

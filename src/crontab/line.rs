@@ -24,7 +24,10 @@ pub(super) enum Line<'a> {
     FormerJob,
     /// The comment that names a job, with the text after its mark.
     Name(&'a [u8]),
-    Variable(String, OsString),
+    Variable {
+        name: String,
+        value: OsString,
+    },
     Job(JobLine),
     Invalid(&'static str),
 }
@@ -62,7 +65,7 @@ impl<'a> Line<'a> {
         match (line.first(), assignment(line)) {
             (None, _) => Self::Blank,
             (_, Some((name, text))) => match value(text) {
-                Some(value) => Self::Variable(name.into(), OsString::from_vec(value.into())),
+                Some(value) => Self::Variable { name: name.into(), value: OsString::from_vec(value.into()) },
                 None => Self::Invalid(
                     "a value that begins with a quote must end with that quote; move a comment to a line of its own",
                 ),
@@ -206,7 +209,11 @@ mod tests {
             ("A=", ""),
             ("A=''", ""),
         ] {
-            assert_eq!(Line::parse(line.as_bytes()), Line::Variable("A".into(), value.into()), "{line}");
+            assert_eq!(
+                Line::parse(line.as_bytes()),
+                Line::Variable { name: "A".into(), value: value.into() },
+                "{line}"
+            );
         }
         for line in ["A=\"b\" # c", "A=\"a\\\"b\"", "A='b", "A=\"", "export A=b", "=b", "{% if a %}", "a\rb"] {
             assert!(matches!(Line::parse(line.as_bytes()), Line::Invalid(_)), "{line}");

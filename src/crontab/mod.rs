@@ -86,10 +86,10 @@ impl Crontab {
             match line {
                 Line::Blank | Line::Comment | Line::FormerJob => {}
                 Line::Name(text) => comment = Some((number, text)),
-                Line::Variable(name, _) if name == "LOGNAME" => {
+                Line::Variable { name, .. } if name == "LOGNAME" => {
                     crontab.warnings.push(Remark::new(number, "a crontab cannot set LOGNAME; set it in the command"));
                 }
-                Line::Variable(name, value) => crontab.variables.push(Variable { line: number, name, value }),
+                Line::Variable { name, value } => crontab.variables.push(Variable { line: number, name, value }),
                 Line::Job(JobLine { schedule, command, errors }) => {
                     let name_line = above.map_or(number, |(name_line, _)| name_line);
                     let words = crontab.words(above.map(|(_, text)| text), name_line);

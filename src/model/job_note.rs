@@ -54,7 +54,12 @@ pub(crate) struct MissedTimes {
 #[serde(rename_all = "lowercase")]
 pub enum JobNote {
     /// Replaces the starts, if this level holds the key and was not asked to release it.
-    Start { level: LevelId, starts: Starts },
+    Start {
+        /// The level of the run.
+        level: LevelId,
+        /// The starts with that of this run.
+        starts: Starts,
+    },
     /// Raises a mark, also of a key that was never held. Of several runs with the same mark, only one has an effect.
     Mark(Mark),
     /// Replaces the dismissals, unless the stored ones reach further.

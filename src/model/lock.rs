@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::{
-    AcquireRequest, AcquireResult, Clock, CommandExit, Decision, Event, EventKind, Fence, FenceCheck, Grant, Holder,
-    LeaseId, Level, LevelId, LevelState, Mark, MarkName, Mode, OFFER, OwnerInfo, Proposal, Record, Refusal, Released,
-    Renewed, Role, Ticket, Timestamp, Unlocked, WaitMode, Waiter,
+    AcquireRequest, Clock, CommandExit, Decision, Event, EventKind, Fence, FenceCheck, Grant, Holder, LeaseId, Level,
+    LevelId, LevelState, Mark, MarkName, Mode, OFFER, OwnerInfo, Proposal, Record, Refusal, Released, Renewed, Role,
+    Ticket, Timestamp, Unlocked, WaitMode, Waiter,
 };
 
 /// The maximum time that a proposed fence may be ahead of the record's clock.
@@ -25,18 +25,18 @@ const SPAN: Duration = Duration::from_mins(10);
 
 impl Record {
     /// Requests the key. A repeated request for a level that holds the key returns the same grant.
-    pub fn acquire(&mut self, clock: &dyn Clock, request: &AcquireRequest) -> AcquireResult {
+    pub fn acquire(&mut self, clock: &dyn Clock, request: &AcquireRequest) -> Decision {
         self.prune(clock, Some(request.level));
-        let result = self.decide(clock.now(), request);
+        let decision = self.decide(clock.now(), request);
         self.offer(clock.now());
-        result
+        decision
     }
 
-    fn decide(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+    fn decide(&mut self, now: Timestamp, request: &AcquireRequest) -> Decision {
         if let Some(holder) =
             self.holders.iter().find(|holder| holder.levels.iter().any(|level| level.id == request.level))
         {
-            return AcquireResult::Granted(holder.grant(request.level, self.pauses_seen));
+            return holder.grant(request.level, self.pauses_seen);
         }
         let again = request.proposal.is_some_and(|proposal| proposal.again);
         if again && self.hold(request.lease).is_some() {
@@ -48,20 +48,20 @@ impl Record {
         if self.hold(request.lease).is_some() {
             // The first level has ended, but other levels or the minimum hold time keep the lease. This is a late
             // duplicate of the request for the first level.
-            return AcquireResult::Refused(Refusal::Lost);
+            return self.obstacle(request).map_or(Decision::Refused(Refusal::Lost), Decision::Obstructed);
         }
-        if !again && self.obstacle(request).is_some() {
+        if !again && let Some(obstacle) = self.obstacle(request) {
             self.queue.retain(|waiter| waiter.lease != request.lease);
-            return AcquireResult::Refused(Refusal::Lost);
+            return Decision::Obstructed(obstacle);
         }
         if self.has_unexpected_fence(request) {
-            return AcquireResult::Refused(Refusal::Fence(self.fence));
+            return Decision::Refused(Refusal::Fence(self.fence));
         }
         self.replace(now, request);
         self.grant_or_enqueue(now, request)
     }
 
-    fn grant_or_enqueue(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+    fn grant_or_enqueue(&mut self, now: Timestamp, request: &AcquireRequest) -> Decision {
         let terms = request.terms();
         self.pass_pause(terms);
         let position = self.position(request);
@@ -77,17 +77,17 @@ impl Record {
         let admitted = is_next && may_hold && self.admits(request.mode, terms, ahead);
         if admitted {
             if let Some(refusal) = request.proposal.and_then(|proposal| self.proposal_refusal(now, proposal)) {
-                return AcquireResult::Refused(refusal);
+                return Decision::Refused(refusal);
             }
             let waiter = position.map(|position| self.queue.remove(position));
-            return AcquireResult::Granted(self.grant(now, request, waiter.as_ref()));
+            return self.grant(now, request, waiter.as_ref());
         }
         // Each grant changes the fence, so a wait for the expected fence could never succeed.
         let wait_mode = if request.if_fence.is_some() { WaitMode::None } else { request.wait_mode };
         match wait_mode {
             WaitMode::None => {
                 self.queue.retain(|waiter| waiter.lease != request.lease);
-                AcquireResult::Busy(self.holders.clone(), self.queue.len() + self.unread)
+                Decision::Busy { holders: self.holders.clone(), waiting: self.queue.len() + self.unread }
             }
             WaitMode::Attended => self.enqueue(now, request, place, None),
             WaitMode::SignOfLife(good_for) => self.enqueue(now, request, place, Some(now.after(good_for))),
@@ -134,7 +134,7 @@ impl Record {
         self.events.iter_mut().filter(|event| event.fence == old).for_each(|event| event.fence = new);
     }
 
-    fn grant(&mut self, now: Timestamp, request: &AcquireRequest, waiter: Option<&Waiter>) -> Grant {
+    fn grant(&mut self, now: Timestamp, request: &AcquireRequest, waiter: Option<&Waiter>) -> Decision {
         let ticket = waiter.map_or_else(|| self.next_ticket(), |waiter| waiter.ticket);
         let fence = self.next_fence(now, request.proposal);
         let terms = request.terms();
@@ -436,33 +436,26 @@ impl Record {
     /// Returns the answer that a request would get if it did not wait. The record must have been read just now.
     pub(crate) fn dry_run(&self, request: &AcquireRequest) -> Decision {
         let request = AcquireRequest { wait_mode: WaitMode::None, ..request.clone() };
-        let mut copy = self.clone();
-        let result = copy.acquire(&Standstill, &request);
-        copy.explain(&request, result)
-    }
-
-    /// Completes the result that this record has just given to a request.
-    pub fn explain(&self, request: &AcquireRequest, result: AcquireResult) -> Decision {
-        let slot = self.hold(request.lease).and_then(|holder| match holder.mode {
-            // An enclosing run has the whole key.
-            Mode::Exclusive => Some(1),
-            Mode::Shared | Mode::Slots(_) => holder.slot,
-        });
-        let obstacle = match result {
-            AcquireResult::Refused(Refusal::Lost) => self.obstacle(request),
-            AcquireResult::Queued(place) => return Decision::Queued { place, kept: Some(self.kept_leases()) },
-            _ => None,
-        };
-        Decision::new(result, slot, obstacle)
+        self.clone().acquire(&Standstill, &request)
     }
 }
 
 impl Holder {
     /// Returns the grant of a level. A step has a fencing token of its own, which the runs nested in it share.
-    pub(super) fn grant(&self, level: LevelId, pauses_seen: bool) -> Grant {
+    pub(super) fn grant(&self, level: LevelId, pauses_seen: bool) -> Decision {
         let waited = self.granted_at.since(self.asked_at);
         let of_step = self.steps().map(|step| step.fence).max().filter(|_| level != self.lease);
-        Grant { fence: of_step.unwrap_or(self.fence), depth: self.levels.len(), waited, may_be_paused: !pauses_seen }
+        let fence = of_step.unwrap_or(self.fence);
+        let grant = Grant { fence, depth: self.levels.len(), waited, may_be_paused: !pauses_seen };
+        Decision::Granted { grant, slot: self.slot_of_runs() }
+    }
+
+    /// Returns the slot of the runs in this lease. In an exclusive lease, an enclosing run has the whole key.
+    pub(crate) const fn slot_of_runs(&self) -> Option<u32> {
+        match self.mode {
+            Mode::Exclusive => Some(1),
+            Mode::Shared | Mode::Slots(_) => self.slot,
+        }
     }
 }
 

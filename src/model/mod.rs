@@ -60,10 +60,9 @@ pub use self::record::{Counters, LAYOUT, Record, RecordError};
 pub use self::refused_run::RefusedRun;
 pub(crate) use self::refused_run::SkipReason;
 pub use self::request::{
-    AcquireRequest, AcquireResult, Decision, FenceCheck, Grant, LevelState, Proposal, Refusal, Released, Renewed,
-    Unlocked, WaitMode,
+    AcquireRequest, BuildState, Decision, FenceCheck, Grant, LevelState, Obstacle, Proposal, Refusal, Released,
+    Renewed, Unlocked, WaitMode,
 };
-pub(crate) use self::request::{BuildState, Obstacle};
 pub use self::schedule::Schedule;
 pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, MAX_AHEAD, Neighbours, Occurrence};
 pub(crate) use self::tally::{Counts, Failure, Period, Periods, Tally, Unit};

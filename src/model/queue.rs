@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fields::Unknown;
-use super::{AcquireRequest, AcquireResult, Holder, Mode, Record, Terms, Timestamp, Waiter};
+use super::{AcquireRequest, Decision, Holder, Mode, Record, Terms, Timestamp, Waiter};
 
 /// The time that a waiter has to take the key when it is its turn. Afterwards it is removed from the queue.
 ///
@@ -58,7 +58,7 @@ impl Record {
         request: &AcquireRequest,
         place: Option<usize>,
         until: Option<Timestamp>,
-    ) -> AcquireResult {
+    ) -> Decision {
         if self.position(request).is_none() {
             let waiter = Waiter {
                 lease: request.lease,
@@ -76,7 +76,7 @@ impl Record {
         }
         let position = self.position(request).unwrap_or_default();
         self.queue[position].until = until;
-        AcquireResult::Queued(position)
+        Decision::Queued { place: position, kept: Some(self.kept_leases()) }
     }
 
     /// Returns the number of waiters ahead of a request, if it is in the queue.

@@ -4,18 +4,18 @@
 
 use super::fields::Unknown;
 use super::participants::{InnerRun, Step};
-use super::{AcquireRequest, AcquireResult, Holder, Level, Mode, Record, Refusal, Terms, Timestamp};
+use super::{AcquireRequest, Decision, Holder, Level, Mode, Record, Refusal, Terms, Timestamp};
 
 impl Record {
-    pub(super) fn reenter(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
-        if self.obstacle(request).is_some() {
-            return AcquireResult::Refused(Refusal::Lost);
+    pub(super) fn reenter(&mut self, now: Timestamp, request: &AcquireRequest) -> Decision {
+        if let Some(obstacle) = self.obstacle(request) {
+            return Decision::Obstructed(obstacle);
         }
         let terms = request.terms();
         let Some(index) =
             self.holders.iter().position(|holder| holder.lease == request.lease && holder.is_open_to(terms))
         else {
-            return AcquireResult::Refused(Refusal::Lost);
+            return Decision::Refused(Refusal::Lost);
         };
         if let Some(answer) = self.deny_reentry(now, &self.holders[index], request) {
             return answer;
@@ -43,11 +43,11 @@ impl Record {
         if (terms.owner.is_some() || terms.nested) && !holder.attended {
             (holder.attended, holder.entered) = (true, true);
         }
-        AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
+        holder.grant(request.level, self.pauses_seen)
     }
 
     /// Returns the answer to a request that cannot enter this lease now.
-    fn deny_reentry(&self, now: Timestamp, holder: &Holder, request: &AcquireRequest) -> Option<AcquireResult> {
+    fn deny_reentry(&self, now: Timestamp, holder: &Holder, request: &AcquireRequest) -> Option<Decision> {
         let refusal = if self.has_unexpected_fence(request) {
             Refusal::Fence(self.fence)
         } else if !holder.mode.contains(request.mode) {
@@ -55,21 +55,21 @@ impl Record {
         } else if holder.depth_of(request.terms()) > request.max_reentry as usize {
             Refusal::TooDeep(request.max_reentry)
         } else if holder.rivals(request).next().is_some() {
-            return Some(AcquireResult::Busy(vec![holder.clone()], 0));
+            return Some(Decision::Busy { holders: vec![holder.clone()], waiting: 0 });
         } else {
             self.proposal_refusal(now, request.proposal?)?
         };
-        Some(AcquireResult::Refused(refusal))
+        Some(Decision::Refused(refusal))
     }
 
     /// Adds a level that most of the other nodes already have.
-    pub(super) fn add_missing_level(&mut self, now: Timestamp, request: &AcquireRequest) -> AcquireResult {
+    pub(super) fn add_missing_level(&mut self, now: Timestamp, request: &AcquireRequest) -> Decision {
         let ticket = self.next_ticket();
         let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == request.lease) else {
-            return AcquireResult::Refused(Refusal::Lost);
+            return Decision::Refused(Refusal::Lost);
         };
         holder.levels.push(Level::new(request.level, ticket, request.ttl.map(|ttl| now.after(ttl))));
-        AcquireResult::Granted(holder.grant(request.level, self.pauses_seen))
+        holder.grant(request.level, self.pauses_seen)
     }
 }
 

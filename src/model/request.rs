@@ -67,19 +67,34 @@ pub enum WaitMode {
     SignOfLife(Duration),
 }
 
-/// The result of [`Record::acquire`](super::Record::acquire).
+/// The result of [`Record::acquire`](super::Record::acquire), and the answer of a store.
 #[derive(Clone, Debug, PartialEq)]
-pub enum AcquireResult {
+pub enum Decision {
     /// The caller holds the key.
-    Granted(Grant),
-    /// The caller is in the queue, behind this number of waiters.
-    Queued(usize),
-    /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
-    ///
-    /// A re-entry gets this answer, with its own lease alone, while it is the turn of another run.
-    Busy(Vec<Holder>, usize),
-    /// The request was refused, and waiting would not help.
+    Granted {
+        /// The fencing token and the other details.
+        grant: Grant,
+        /// Its slot in the mode of slots, unless an older version has granted its lease.
+        slot: Option<u32>,
+    },
+    /// The caller is in the queue.
+    Queued {
+        /// The number of waiters ahead of it, as far as the store knows.
+        place: usize,
+        /// The leases of keepers, of which one may be that of its own script. `None` if the answer does not name them.
+        kept: Option<Vec<Holder>>,
+    },
+    /// The key is busy, and the caller does not wait.
+    Busy {
+        /// The holders. A re-entry gets its own lease alone, while it is the turn of another run.
+        holders: Vec<Holder>,
+        /// The number of waiters.
+        waiting: usize,
+    },
+    /// The request does not fit the key or the lease to re-enter.
     Refused(Refusal),
+    /// The request may neither get the key nor wait for it.
+    Obstructed(Obstacle),
 }
 
 /// The details of a granted request.
@@ -107,8 +122,6 @@ pub enum Refusal {
     /// The lease is held in this mode, which does not include the requested one.
     Narrower(Mode),
     /// The lease to re-enter has ended, or the requested level has ended before its lease.
-    ///
-    /// This is also the answer to a waiter that a user has removed, and to a request whose build number or owner keeps it out.
     Lost,
 }
 
@@ -172,40 +185,7 @@ pub enum LevelState {
     Gone,
 }
 
-/// The answer of a store to an acquire request.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Decision {
-    /// The caller holds the key. In the mode of slots, it has this slot, unless an older version has granted its lease.
-    Granted(Grant, Option<u32>),
-    /// The caller is in the queue.
-    Queued {
-        /// The number of waiters ahead of it, as far as the store knows.
-        place: usize,
-        /// The leases of keepers, of which one may be that of its own script. `None` if the answer does not name them.
-        kept: Option<Vec<Holder>>,
-    },
-    /// The key is busy, and the caller does not wait. The fields are the holders and the number of waiters.
-    Busy(Vec<Holder>, usize),
-    /// The request does not fit the key or the lease to re-enter.
-    Refused(Refusal),
-    /// The request may neither get the key nor wait for it.
-    Obstructed(Obstacle),
-}
-
-impl Decision {
-    /// Completes a released result. A grant takes the `slot`, and [`Refusal::Lost`] gives way to the `obstacle`.
-    pub(crate) fn new(result: AcquireResult, slot: Option<u32>, obstacle: Option<Obstacle>) -> Self {
-        match (result, obstacle) {
-            (AcquireResult::Granted(grant), _) => Self::Granted(grant, slot),
-            (AcquireResult::Queued(place), _) => Self::Queued { place, kept: None },
-            (AcquireResult::Busy(holders, waiting), _) => Self::Busy(holders, waiting),
-            (AcquireResult::Refused(Refusal::Lost), Some(obstacle)) => Self::Obstructed(obstacle),
-            (AcquireResult::Refused(refusal), _) => Self::Refused(refusal),
-        }
-    }
-}
-
-/// Why a request is refused.
+/// Why a request may neither get a key nor wait for it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Obstacle {
     /// This user has removed the waiter from the queue, or has taken its place with `--replace`.
@@ -214,14 +194,22 @@ pub enum Obstacle {
     Owned(Box<Holder>),
     /// The request is that of a run, and the lease of its owner has ended.
     Ended,
-    /// The build with this higher number waits for the key, or has got it.
-    Superseded(u64, BuildState),
+    /// A newer build waits for the key, or has got it.
+    Superseded {
+        /// The number of that build.
+        number: u64,
+        /// What it does with the key.
+        state: BuildState,
+    },
 }
 
 /// What a newer build does with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BuildState {
+    /// It is in the queue.
     Waits,
+    /// It holds the key.
     Holds,
+    /// Its lease has ended.
     HasHeld,
 }

@@ -74,7 +74,7 @@ impl Record {
         } else {
             BuildState::Waits
         };
-        Some(Obstacle::Superseded(newest, state))
+        Some(Obstacle::Superseded { number: newest, state })
     }
 
     /// Removes a waiter on behalf of the user `by`, and refuses its further requests.

@@ -130,7 +130,9 @@ impl Acquisition<'_> {
         let builds = record.queue.iter().filter(is_rival).filter_map(|waiter| waiter.info.build());
         let newer = builds.filter(|other| other.main == own.main && other.number > own.number);
         match newer.map(|other| other.number).max() {
-            Some(number) => Err(self.skip(&Obstacle::Superseded(number, BuildState::Waits), &self.plan.request)),
+            Some(number) => {
+                Err(self.skip(&Obstacle::Superseded { number, state: BuildState::Waits }, &self.plan.request))
+            }
             None => Ok(()),
         }
     }

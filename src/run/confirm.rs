@@ -85,7 +85,7 @@ fn enter_and_leave(
     key: &Key,
     entry: &AcquireRequest,
 ) -> Result<bool, StoreError> {
-    let Decision::Granted(..) = retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), key, entry))?
+    let Decision::Granted { .. } = retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), key, entry))?
     else {
         return Ok(false);
     };

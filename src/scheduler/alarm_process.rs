@@ -149,7 +149,7 @@ impl<'a> Sending<'a> {
         };
         let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
         let result = match retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), &lock, &request)) {
-            Ok(Decision::Granted(..)) => {
+            Ok(Decision::Granted { .. }) => {
                 let result = self.send_unless_sent(store);
                 // The lease ends by itself, too.
                 let _ = store.release(Cx::within(REQUEST_TIMEOUT), &lock, request.level, None);

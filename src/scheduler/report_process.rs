@@ -120,7 +120,7 @@ impl Reporting<'_> {
         let info = OwnerInfo { pid: self.pid, host_report: Some(Box::new(report.clone())), ..request.info };
         let request = AcquireRequest { mode: Mode::Shared, info, ..request };
         match self.retry(|| self.store.acquire(Cx::within(REQUEST_TIMEOUT), key, &request))? {
-            Decision::Granted(..) => Ok(request.lease),
+            Decision::Granted { .. } => Ok(request.lease),
             _ => Err(ExitError::new(Code::Busy, format!("the key '{key}' is taken; see 'dlock status {key}'"))),
         }
     }

@@ -89,10 +89,7 @@ impl Store for Memory {
     }
 
     fn acquire(&self, _: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
-        self.transact(key, |record, clock| {
-            let result = record.acquire(clock, request);
-            record.explain(request, result)
-        })
+        self.transact(key, |record, clock| record.acquire(clock, request))
     }
 
     fn renew(&self, _: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {

@@ -3,20 +3,13 @@
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Refusal,
-    Renewed, Schedule, Unlocked,
+    AcquireRequest, Decision, Forgotten, JobNote, Key, LeaseId, LevelId, OwnerInfo, Pause, Renewed, Schedule, Unlocked,
 };
 use dlock::store::{Cx, Edit, Inspected, Query, Store, StoreError};
 
 pub(crate) trait Calls: Store {
-    fn request(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
-        Ok(match self.acquire(Cx::within(within), key, request)? {
-            Decision::Granted(grant, _) => AcquireResult::Granted(grant),
-            Decision::Queued { place, .. } => AcquireResult::Queued(place),
-            Decision::Busy(holders, waiting) => AcquireResult::Busy(holders, waiting),
-            Decision::Refused(refusal) => AcquireResult::Refused(refusal),
-            Decision::Obstructed(_) => AcquireResult::Refused(Refusal::Lost),
-        })
+    fn request(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
+        self.acquire(Cx::within(within), key, request)
     }
 
     fn extend(&self, key: &Key, level: LevelId, ttl: Duration, within: Duration) -> Result<Renewed, StoreError> {

@@ -4,7 +4,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
-use dlock::model::{AcquireRequest, AcquireResult, Fence, Key, LeaseId};
+use dlock::model::{AcquireRequest, Decision, Fence, Key, LeaseId};
 use dlock::store::{Cx, Store};
 
 use super::ask;
@@ -58,7 +58,7 @@ pub(crate) fn race(connect: &(dyn Fn() -> Box<dyn Store> + Sync), rounds: usize,
                         }
                     };
                     end.wait();
-                    if let AcquireResult::Granted(grant) = answer {
+                    if let Decision::Granted { grant, .. } = answer {
                         grants.push((round, grant.fence));
                         while let Err(error) = store.release(Cx::within(WITHIN), &key(), request.level, None) {
                             eprintln!("{error}; retrying");

@@ -129,7 +129,7 @@ impl Trial<'_> {
         }
         self.step = "be refused a key that is held";
         let refused = self.ask(&AcquireRequest { wait_mode: WaitMode::None, ..self.waiter.clone() })?;
-        self.expect(matches!(refused, Decision::Busy(..)), "it grants the key twice")?;
+        self.expect(matches!(refused, Decision::Busy { .. }), "it grants the key twice")?;
         self.step = "wait for a key";
         let queued = self.ask(&self.waiter)?;
         self.expect(matches!(queued, Decision::Queued { .. }), "it does not queue the request")?;
@@ -156,7 +156,7 @@ impl Trial<'_> {
     }
 
     fn knows_holder(&self, result: &Decision) -> bool {
-        matches!(result, Decision::Busy(holders, _) if holders.iter().any(|it| it.lease == self.holder.lease))
+        matches!(result, Decision::Busy { holders, .. } if holders.iter().any(|it| it.lease == self.holder.lease))
     }
 
     /// Requests the held key over new connections. Returns whether one of them reaches a server that does not know the holder.
@@ -205,7 +205,7 @@ impl Trial<'_> {
     fn take_free_key(&mut self, keys: &[Key]) -> Result<(), StoreError> {
         for key in keys {
             self.key = key.clone();
-            if let Decision::Granted(..) = self.ask(&self.holder)? {
+            if let Decision::Granted { .. } = self.ask(&self.holder)? {
                 return Ok(());
             }
         }

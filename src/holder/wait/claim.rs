@@ -134,20 +134,20 @@ impl Claim {
         let (decision, sent) = self.requester.acquire(timeout)?;
         let is_entry = self.requester.request.level != self.requester.request.lease;
         let answer = match (decision, mem::replace(&mut self.phase, Phase::Queue)) {
-            (Decision::Granted(grant, slot), Phase::Enter(holder)) if self.joining == Joining::Enter => {
+            (Decision::Granted { grant, slot }, Phase::Enter(holder)) if self.joining == Joining::Enter => {
                 let ttl = holder.terms().ttl().or(self.wanted.ttl).unwrap_or_default();
                 Answer::Entered(self.requester.lease(grant, slot, sent), ttl)
             }
-            (Decision::Granted(..), Phase::Enter(holder)) => {
+            (Decision::Granted { .. }, Phase::Enter(holder)) => {
                 self.phase = Phase::Leave(holder);
                 return Ok(TryResult::Again);
             }
-            (Decision::Granted(grant, slot), _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
+            (Decision::Granted { grant, slot }, _) => Answer::Granted(self.requester.lease(grant, slot, sent)),
             (Decision::Queued { kept, .. }, _) => return self.queued(kept),
-            (Decision::Busy(mut holders, _), _) if is_entry && !holders.is_empty() => {
+            (Decision::Busy { mut holders, .. }, _) if is_entry && !holders.is_empty() => {
                 return Ok(self.missed(holders.swap_remove(0), until));
             }
-            (Decision::Busy(mut holders, waiting), _) => {
+            (Decision::Busy { mut holders, waiting }, _) => {
                 holders.retain(|holder| holder.pause.is_none() || !self.terms.ignore_pause);
                 Answer::Busy(self.taken(holders, waiting))
             }
@@ -199,10 +199,10 @@ impl Claim {
     fn await_turn(&mut self, record: &Record) -> Result<TryResult, StoreError> {
         let entry = AcquireRequest { level: new_id()?, ..self.wanted.clone() };
         Ok(match (record.dry_run(&entry), record.hold(entry.lease)) {
-            (Decision::Busy(..), Some(holder)) if holder.is_shared_around(&entry) => {
+            (Decision::Busy { .. }, Some(holder)) if holder.is_shared_around(&entry) => {
                 TryResult::Done(Answer::Refused(record.key.clone(), Refusal::Narrower(Mode::Shared)))
             }
-            (Decision::Busy(..), Some(holder)) => self.wait_for(holder.clone()),
+            (Decision::Busy { .. }, Some(holder)) => self.wait_for(holder.clone()),
             _ => self.turn_to(Phase::Queue, entry),
         })
     }

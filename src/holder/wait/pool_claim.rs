@@ -106,7 +106,7 @@ fn may_enter(record: &Record, request: &AcquireRequest) -> bool {
 
 /// Returns whether it is the turn of another run inside the lease of an enclosing run.
 fn must_wait(record: &Record, request: &AcquireRequest) -> bool {
-    let is_busy = matches!(record.dry_run(request), Decision::Busy(..));
+    let is_busy = matches!(record.dry_run(request), Decision::Busy { .. });
     is_busy && record.hold(request.lease).is_some_and(|holder| !holder.is_shared_around(request))
 }
 

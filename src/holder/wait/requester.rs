@@ -49,7 +49,7 @@ impl Requester {
                 self.failed_since.get_or_insert(called);
             }
             let mut decision = decision?;
-            let Decision::Granted(grant, _) = &mut decision else { return Ok((decision, sent)) };
+            let Decision::Granted { grant, .. } = &mut decision else { return Ok((decision, sent)) };
             if pauses::heed(store, key, request, grant)? {
                 continue;
             }

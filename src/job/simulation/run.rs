@@ -8,8 +8,8 @@ use crate::job::{
     Calendar, Cause, Check, Clocks, Finding, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict,
 };
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Fence, HostTime, JobNote, Key, LeaseId, Limits, Mode,
-    Occurrence, OwnerInfo, Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
+    AcquireRequest, CommandExit, Decision, Fence, HostTime, JobNote, Key, LeaseId, Limits, Mode, Occurrence, OwnerInfo,
+    Pause, Record, RefusedRun, SkipReason, Starts, Timestamp, WaitMode,
 };
 
 /// A store with the record of one job.
@@ -84,13 +84,13 @@ impl Store {
     /// Lets a run without a schedule hold the key. Returns `false` if the key is busy.
     pub(super) fn hold(&mut self, ttl: Duration) -> bool {
         let request = request(self.new_lease(), &OwnerInfo::default(), ttl);
-        matches!(self.record.acquire(&self.now, &request), AcquireResult::Granted(_))
+        matches!(self.record.acquire(&self.now, &request), Decision::Granted { .. })
     }
 
     /// Returns the scheduled time and the number of the attempt that `--dry-run` announces, if it announces an attempt.
     pub(super) fn dry_run(&mut self, line: &Line, ahead: i64) -> Option<(Timestamp, u32)> {
         let request = request(self.new_lease(), &line.info, MINUTE);
-        let gets_key = matches!(self.record.dry_run(&request), Decision::Granted(..));
+        let gets_key = matches!(self.record.dry_run(&request), Decision::Granted { .. });
         let clocks = self.clocks(ahead);
         let check = Check {
             line,
@@ -115,7 +115,7 @@ impl Store {
             return early;
         }
         let lease = self.new_lease();
-        let AcquireResult::Granted(grant) = self.record.acquire(&self.now, &request(lease, &line.info, ttl)) else {
+        let Decision::Granted { grant, .. } = self.record.acquire(&self.now, &request(lease, &line.info, ttl)) else {
             let (_, refused) = self.check(line, ahead, look, Stage::Refused, &mut memory);
             self.record.note_refusal(&self.now, &RefusedRun::new(SkipReason::Held.name(), &line.info, None));
             return refused;

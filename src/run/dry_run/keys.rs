@@ -76,9 +76,9 @@ fn of_key(plan: &Plan, store: &dyn Store, record: &Record) -> Result<Outlook, Ex
         decision => decision,
     };
     Ok(match decision {
-        Decision::Granted(..) => Outlook::Free(record.key.clone()),
+        Decision::Granted { .. } => Outlook::Free(record.key.clone()),
         Decision::Queued { .. } => unreachable!("the request does not wait"),
-        Decision::Busy(mut holders, waiting) => {
+        Decision::Busy { mut holders, waiting } => {
             holders.retain(|holder| holder.pause.is_none() || !options.requester.terms.ignore_pause);
             let taken = TakenKey { holders, ..TakenKey::of(record, store.now()) };
             let description = messages::taken(&record.key, &taken.holders, waiting, taken.now);

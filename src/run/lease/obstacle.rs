@@ -12,7 +12,7 @@ use crate::model::{BuildState, Key, Obstacle, SkipReason};
 pub(crate) fn skip(obstacle: &Obstacle, options: &RequestOptions) -> Option<Skip> {
     let key = &options.key;
     Some(match obstacle {
-        Obstacle::Superseded(number, state) => {
+        Obstacle::Superseded { number, state } => {
             let own = options.requester.terms.sequence.unwrap_or_default();
             let state = match state {
                 BuildState::Waits => "waits for it",

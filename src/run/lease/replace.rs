@@ -53,7 +53,7 @@ pub(crate) fn restrict(
         }
         let is_nested = records.iter().flat_map(|record| &record.holders).any(enclosing_run::surrounds_this_process);
         let obstacle = records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&request));
-        let is_superseded = keys.len() > 1 && matches!(obstacle, Some(Obstacle::Superseded(..)));
+        let is_superseded = keys.len() > 1 && matches!(obstacle, Some(Obstacle::Superseded { .. }));
         if is_nested || is_superseded {
             return Ok(Replaceable::Nothing);
         }

@@ -242,10 +242,7 @@ impl<B: Backend> Store for B {
         if request.wait_mode == WaitMode::Attended {
             expiring.wait_mode = WaitMode::SignOfLife(WAITER_TTL);
         }
-        change_record(self, &mut call, |record, clock| {
-            let result = record.acquire(clock, &expiring);
-            record.explain(request, result)
-        })
+        change_record(self, &mut call, |record, clock| record.acquire(clock, &expiring))
     }
 
     fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {

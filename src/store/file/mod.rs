@@ -282,10 +282,7 @@ impl Store for FileBackend {
         if request.wait_mode != WaitMode::None {
             attended.wait_mode = WaitMode::Attended;
         }
-        self.transact(key, Some(request.level), |record, clock| {
-            let result = record.acquire(clock, &attended);
-            record.explain(request, result)
-        })
+        self.transact(key, Some(request.level), |record, clock| record.acquire(clock, &attended))
     }
 
     fn renew(&self, _: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {

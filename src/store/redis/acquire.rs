@@ -7,7 +7,7 @@ use super::error::RequestError;
 use super::reply::{AcquireReply, Reply, ScriptReply};
 use super::wait::QueuePosition;
 use super::{RedisStore, lock};
-use crate::model::{AcquireRequest, AcquireResult, Decision, Key, WaitMode};
+use crate::model::{AcquireRequest, Decision, Key, WaitMode};
 use crate::os::clock::BootInstant;
 use crate::store::StoreError;
 
@@ -44,7 +44,7 @@ impl RedisStore {
             Err(failure) if failure.is_timeout() => within.min(limit).max(WAITER_TIMEOUT) * 3 / 2,
             Err(_) => limit,
         };
-        let read = |reply: &Reply| reply.explain(self.record_answer(request, reply.acquire_result()?, heard));
+        let read = |reply: &Reply| Ok(self.record_answer(request, reply.acquire_result()?, heard));
         reply.and_then(|reply| reply.read(read)).map_err(|failure| self.store_error(failure))
     }
 
@@ -54,7 +54,7 @@ impl RedisStore {
         request: &AcquireRequest,
         AcquireReply { answer, clock, queued }: AcquireReply,
         heard: BootInstant,
-    ) -> AcquireResult {
+    ) -> Decision {
         self.store_clock(clock);
         let mut positions = lock(&self.positions);
         match queued {

@@ -9,8 +9,7 @@ use super::address::Endpoint;
 use super::error::{RequestError, ServerError};
 use super::record::parse_holder;
 use crate::model::{
-    AcquireResult, BuildState, Decision, Fence, Grant, Holder, LAYOUT, Mode, Obstacle, Refusal, Released, Renewed,
-    Timestamp, Unlocked,
+    BuildState, Decision, Fence, Grant, Holder, LAYOUT, Mode, Obstacle, Refusal, Released, Renewed, Timestamp, Unlocked,
 };
 use crate::store::Membership;
 
@@ -36,7 +35,7 @@ impl ScriptReply {
 
 /// The reply to `acquire`.
 pub(super) struct AcquireReply {
-    pub(super) answer: AcquireResult,
+    pub(super) answer: Decision,
     /// The server's clock, if the key was not free.
     pub(super) clock: Option<Timestamp>,
     /// What to watch for, if the caller is in the queue.
@@ -98,12 +97,15 @@ impl Reply {
     pub(super) fn acquire_result(&self) -> Result<AcquireReply, RequestError> {
         let mut clock = None;
         let answer = match self.status()? {
-            "granted" => AcquireResult::Granted(Grant {
-                fence: Fence(self.number(1)?),
-                depth: self.count(2)?,
-                waited: Duration::from_micros(self.number(3)?),
-                may_be_paused: self.number(4)? == 1,
-            }),
+            "granted" => {
+                let grant = Grant {
+                    fence: Fence(self.number(1)?),
+                    depth: self.count(2)?,
+                    waited: Duration::from_micros(self.number(3)?),
+                    may_be_paused: self.number(4)? == 1,
+                };
+                Decision::Granted { grant, slot: u32::try_from(self.number(5)?).ok().filter(|slot| *slot > 0) }
+            }
             "queued" => {
                 let next = Some(self.text(3)?).filter(|next| !next.is_empty());
                 let next = next
@@ -114,15 +116,17 @@ impl Reply {
                     next_end: next,
                     is_watcher: self.number(4)? == 1,
                 };
-                let answer = AcquireResult::Queued(self.count(1)?);
+                let answer = Decision::Queued { place: self.count(1)?, kept: Some(self.holders(5)?) };
                 return Ok(AcquireReply { answer, clock: Some(queued.now), queued: Some(queued) });
             }
             "busy" => {
                 clock = Some(Timestamp::from_micros(self.number(2)?));
-                AcquireResult::Busy(self.holders(3)?, self.count(1)?)
+                Decision::Busy { holders: self.holders(3)?, waiting: self.count(1)? }
             }
-            "refused" => AcquireResult::Refused(match self.text(1)? {
-                "lost" => Refusal::Lost,
+            "refused" if self.text(1)? == "lost" => {
+                self.obstacle()?.map_or(Decision::Refused(Refusal::Lost), Decision::Obstructed)
+            }
+            "refused" => Decision::Refused(match self.text(1)? {
                 "fence" => Refusal::Fence(Fence(self.number(2)?)),
                 "ahead" => Refusal::Ahead(Duration::from_micros(self.number(2)?)),
                 "too deep" => Refusal::TooDeep(u32::try_from(self.number(2)?).map_err(|_| invalid_record())?),
@@ -143,15 +147,10 @@ impl Reply {
         (first..self.0.len()).step_by(2).map(|index| parse_holder(self.text(index)?, self.text(index + 1)?)).collect()
     }
 
-    /// Completes the `result` of this reply to `acquire` with the values that follow it.
-    pub(super) fn explain(&self, result: AcquireResult) -> Result<Decision, RequestError> {
-        let slot = match result {
-            AcquireResult::Granted(_) => u32::try_from(self.number(5)?).ok().filter(|slot| *slot > 0),
-            AcquireResult::Queued(place) => return Ok(Decision::Queued { place, kept: Some(self.holders(5)?) }),
-            _ => None,
-        };
-        let superseded = |state| self.number(3).map(|number| Some(Obstacle::Superseded(number, state)));
-        let obstacle = match self.text(2).unwrap_or_default() {
+    /// Returns the obstacle in a reply to `acquire` that refuses the request as lost, if it names one.
+    fn obstacle(&self) -> Result<Option<Obstacle>, RequestError> {
+        let superseded = |state| self.number(3).map(|number| Some(Obstacle::Superseded { number, state }));
+        Ok(match self.text(2).unwrap_or_default() {
             "removed" => Some(Obstacle::Removed(serde_json::from_str(self.text(3)?).map_err(|_| invalid_record())?)),
             "owned" => Some(Obstacle::Owned(Box::new(parse_holder(self.text(3)?, self.text(4)?)?))),
             "ended" => Some(Obstacle::Ended),
@@ -159,8 +158,7 @@ impl Reply {
             "newer holds" => superseded(BuildState::Holds)?,
             "newer has held" => superseded(BuildState::HasHeld)?,
             _ => None,
-        };
-        Ok(Decision::new(result, slot, obstacle))
+        })
     }
 
     /// Returns the reply to `renew`.

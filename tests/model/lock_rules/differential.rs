@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, CommandExit, Fence, Holder, Key, LeaseId, Level, MAX_EVENTS, OwnerInfo, Record,
-    Timestamp, WAITER_TTL, WaitMode, Waiter,
+    AcquireRequest, CommandExit, Decision, Fence, Grant, Holder, Key, LeaseId, Level, MAX_EVENTS, OwnerInfo, Record,
+    Refusal, Timestamp, WAITER_TTL, WaitMode, Waiter,
 };
 use dlock::store::{Cx, Store, Transact};
 use proptest::prelude::*;
@@ -54,8 +54,8 @@ pub(crate) enum Tickets {
 
 impl Tickets {
     /// Returns the part of a result that has to agree.
-    pub(crate) fn in_result(self, mut result: AcquireResult) -> AcquireResult {
-        if let AcquireResult::Busy(holders, _) = &mut result {
+    pub(crate) fn in_result(self, mut result: Decision) -> Decision {
+        if let Decision::Busy { holders, .. } = &mut result {
             self.remove(holders, &mut []);
         }
         without_doubt(result)
@@ -203,12 +203,18 @@ fn execute_for_job(
     Ok(())
 }
 
-/// Removes whether the key may be paused. A server may know more about that than the record.
-pub(crate) fn without_doubt(mut result: AcquireResult) -> AcquireResult {
-    if let AcquireResult::Granted(grant) = &mut result {
-        grant.may_be_paused = false;
+/// Removes what a server may know better or worse than the record: whether the key may be paused, and the keepers.
+///
+/// It removes the slot and the obstacle, too, which the records that are compared show.
+pub(crate) fn without_doubt(decision: Decision) -> Decision {
+    match decision {
+        Decision::Granted { grant, .. } => {
+            Decision::Granted { grant: Grant { may_be_paused: false, ..grant }, slot: None }
+        }
+        Decision::Queued { place, .. } => Decision::Queued { place, kept: None },
+        Decision::Obstructed(_) => Decision::Refused(Refusal::Lost),
+        Decision::Busy { .. } | Decision::Refused(_) => decision,
     }
-    result
 }
 
 /// Repeats an operation of the model on the store, and returns the results of both as text.

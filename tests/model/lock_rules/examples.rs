@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, CommandExit, Fence, FenceCheck, Grant, Key, LeaseId, LevelState, Mode, OFFER,
-    OFFERS, OwnerInfo, Record, Refusal, Released, Renewed, Timestamp, Unlocked, WaitMode,
+    AcquireRequest, CommandExit, Decision, Fence, FenceCheck, Grant, Key, LeaseId, LevelState, Mode, OFFER, OFFERS,
+    OwnerInfo, Record, Refusal, Released, Renewed, Timestamp, Unlocked, WaitMode,
 };
 
 use super::world::World;
@@ -43,8 +43,13 @@ fn start() -> (World, Record) {
     (World::new(), Record::new(Key::parse("k").expect("a letter is a key")))
 }
 
-fn granted(result: &AcquireResult) -> Grant {
-    let AcquireResult::Granted(grant) = result else { panic!("the key was not granted: {result:?}") };
+/// Returns the answer to a waiter at a key without keepers.
+fn queued(place: usize) -> Decision {
+    Decision::Queued { place, kept: Some(Vec::new()) }
+}
+
+fn granted(result: &Decision) -> Grant {
+    let Decision::Granted { grant, .. } = result else { panic!("the key was not granted: {result:?}") };
     *grant
 }
 
@@ -52,7 +57,7 @@ fn granted(result: &AcquireResult) -> Grant {
 fn a_resource_admits_only_its_holder_and_no_stale_fence() {
     let (world, mut record) = start();
     granted(&record.acquire(&world, &exclusive(1)));
-    assert_eq!(record.acquire(&world, &exclusive(2)), AcquireResult::Queued(0));
+    assert_eq!(record.acquire(&world, &exclusive(2)), queued(0));
     let pass = |record: &mut Record, number, fence| record.pass(lease(number), Fence(fence));
     assert_eq!(pass(&mut record, 1, 5), FenceCheck::Open);
     assert_eq!([5, 4].map(|fence| pass(&mut record, 1, fence)), [FenceCheck::Open, FenceCheck::Stale(Fence(5))]);
@@ -88,7 +93,7 @@ fn late_releases_of_expired_leases_do_not_change_the_slot_count() {
             granted(&record.acquire(&world, &request(round * 10 + number)));
         }
         assert!(
-            matches!(record.acquire(&world, &request(round * 10 + 4)), AcquireResult::Busy(holders, 0) if holders.len() == 3)
+            matches!(record.acquire(&world, &request(round * 10 + 4)), Decision::Busy { holders, waiting: 0 } if holders.len() == 3)
         );
         world.advance(TTL);
         for number in 1..=3 {
@@ -124,12 +129,12 @@ fn a_waiter_with_a_short_time_to_live_keeps_its_place_by_asking_again() {
     granted(&record.acquire(&world, &AcquireRequest { ttl: Some(TTL * 100), ..exclusive(1) }));
     let short = AcquireRequest { wait_mode: WaitMode::SignOfLife(Duration::from_millis(700)), ..exclusive(2) };
     for _ in 0..100 {
-        assert_eq!(record.acquire(&world, &short), AcquireResult::Queued(0));
-        assert_eq!(record.acquire(&world, &exclusive(3)), AcquireResult::Queued(1));
+        assert_eq!(record.acquire(&world, &short), queued(0));
+        assert_eq!(record.acquire(&world, &exclusive(3)), queued(1));
         world.advance(Duration::from_millis(699));
     }
     assert_eq!(record.release(&world, lease(1), None), Released::Freed);
-    assert_eq!(record.acquire(&world, &exclusive(3)), AcquireResult::Queued(1));
+    assert_eq!(record.acquire(&world, &exclusive(3)), queued(1));
     assert_eq!(granted(&record.acquire(&world, &short)).waited, Duration::from_millis(69_900));
 }
 
@@ -209,12 +214,12 @@ fn a_waiter_that_misses_its_offer_does_not_hold_the_key() {
     record.acquire(&world, &exclusive(3));
     record.release(&world, lease(1), None);
     world.advance(just_before(OFFER));
-    assert_eq!(record.acquire(&world, &exclusive(3)), AcquireResult::Queued(1), "the offer still stands");
+    assert_eq!(record.acquire(&world, &exclusive(3)), queued(1), "the offer still stands");
     world.advance(MOMENT);
     granted(&record.acquire(&world, &exclusive(3)));
     assert_eq!(record.standing(lease(2)), LevelState::Gone);
     assert_eq!(record.renew(&world, lease(2), TTL), Renewed::NotYours);
-    assert_eq!(record.acquire(&world, &exclusive(2)), AcquireResult::Queued(0), "it may queue again");
+    assert_eq!(record.acquire(&world, &exclusive(2)), queued(0), "it may queue again");
 }
 
 #[test]
@@ -235,9 +240,9 @@ fn min_hold_applies_after_a_crash() {
     world.mark_alive(&record, lease(1));
     world.advance(MOMENT);
     world.mark_dead(&record, lease(1));
-    assert_eq!(record.acquire(&world, &exclusive(2)), AcquireResult::Queued(0));
+    assert_eq!(record.acquire(&world, &exclusive(2)), queued(0));
     world.advance(just_before(just_before(TTL)));
-    assert_eq!(record.acquire(&world, &exclusive(2)), AcquireResult::Queued(0));
+    assert_eq!(record.acquire(&world, &exclusive(2)), queued(0));
     world.advance(MOMENT);
     granted(&record.acquire(&world, &exclusive(2)));
 }
@@ -270,9 +275,13 @@ fn a_fence_read_during_a_hold_does_not_match_after_it() {
     let (world, mut record) = start();
     let read = granted(&record.acquire(&world, &exclusive(1))).fence;
     let optimist = AcquireRequest { if_fence: Some(read), ..exclusive(2) };
-    assert_eq!(record.acquire(&world, &optimist), AcquireResult::Busy(record.holders.clone(), 0), "it does not wait");
+    assert_eq!(
+        record.acquire(&world, &optimist),
+        Decision::Busy { holders: record.holders.clone(), waiting: 0 },
+        "it does not wait"
+    );
     record.release(&world, lease(1), None);
-    assert_eq!(record.acquire(&world, &optimist), AcquireResult::Refused(Refusal::Fence(Fence(read.0 + 1))));
+    assert_eq!(record.acquire(&world, &optimist), Decision::Refused(Refusal::Fence(Fence(read.0 + 1))));
     granted(&record.acquire(&world, &AcquireRequest { if_fence: Some(record.fence), ..exclusive(3) }));
 }
 
@@ -283,7 +292,7 @@ fn a_repeated_acquire_does_not_restore_a_released_level() {
     granted(&record.acquire(&world, &outer));
     granted(&record.acquire(&world, &AcquireRequest { level: lease(2), ..outer.clone() }));
     assert_eq!(record.release(&world, lease(1), None), Released::Left);
-    assert_eq!(record.acquire(&world, &outer), AcquireResult::Refused(Refusal::Lost));
+    assert_eq!(record.acquire(&world, &outer), Decision::Refused(Refusal::Lost));
     assert_eq!(record.unlock(&world, &[lease(1)], true, &OwnerInfo::default()), Unlocked { ended: 1, told: 0 });
     assert_eq!(record.holders, []);
 }
@@ -292,9 +301,9 @@ fn a_repeated_acquire_does_not_restore_a_released_level() {
 fn readers_queue_behind_a_waiting_writer() {
     let (world, mut record) = start();
     granted(&record.acquire(&world, &shared(1, TTL)));
-    assert_eq!(record.acquire(&world, &exclusive(2)), AcquireResult::Queued(0));
+    assert_eq!(record.acquire(&world, &exclusive(2)), queued(0));
     for number in 3..20 {
-        assert_eq!(record.acquire(&world, &shared(number, TTL)), AcquireResult::Queued(usize::from(number) - 2));
+        assert_eq!(record.acquire(&world, &shared(number, TTL)), queued(usize::from(number) - 2));
     }
     record.release(&world, lease(1), None);
     granted(&record.acquire(&world, &exclusive(2)));
@@ -304,9 +313,9 @@ fn readers_queue_behind_a_waiting_writer() {
 fn min_hold_does_not_apply_if_the_command_never_ran() {
     let (world, mut record) = start();
     let request = AcquireRequest { min_hold: Duration::from_secs(600), ..exclusive(1) };
-    assert!(matches!(record.acquire(&world, &request), AcquireResult::Granted(_)));
+    assert!(matches!(record.acquire(&world, &request), Decision::Granted { .. }));
     assert_eq!(record.release(&world, request.level, None), Released::Freed);
-    assert!(matches!(record.acquire(&world, &request), AcquireResult::Granted(_)));
+    assert!(matches!(record.acquire(&world, &request), Decision::Granted { .. }));
     assert_eq!(record.release(&world, request.level, Some(CommandExit::default())), Released::Cooling);
 }
 
@@ -314,10 +323,10 @@ fn min_hold_does_not_apply_if_the_command_never_ran() {
 fn the_key_is_offered_to_a_few_waiters_at_a_time() {
     let (mut world, mut record) = start();
     let writer = exclusive(1);
-    assert!(matches!(record.acquire(&world, &writer), AcquireResult::Granted(_)));
+    assert!(matches!(record.acquire(&world, &writer), Decision::Granted { .. }));
     let readers: Vec<AcquireRequest> = (2..42).map(|number| shared(number, TTL)).collect();
     for reader in &readers {
-        assert!(matches!(record.acquire(&world, reader), AcquireResult::Queued(_)));
+        assert!(matches!(record.acquire(&world, reader), Decision::Queued { .. }));
     }
     record.release(&world, writer.level, None);
     // Each reader takes 90 % of its share of the offer time, so the last reader with an offer is still in time.
@@ -325,6 +334,6 @@ fn the_key_is_offered_to_a_few_waiters_at_a_time() {
         let offered = record.queue.iter().filter(|waiter| waiter.offered_at.is_some()).count();
         assert_eq!(offered, OFFERS.min(readers.len() - at));
         world.advance(OFFER * 9 / 10 / u32::try_from(OFFERS).expect("a few"));
-        assert!(matches!(record.acquire(&world, reader), AcquireResult::Granted(_)), "reader {at} lost its place");
+        assert!(matches!(record.acquire(&world, reader), Decision::Granted { .. }), "reader {at} lost its place");
     }
 }

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Key, LevelId, LevelState, Mode, OFFER, OwnerInfo, Record, Released, Timestamp,
+    AcquireRequest, Decision, Key, LevelId, LevelState, Mode, OFFER, OwnerInfo, Record, Released, Timestamp,
     WAITER_TTL, WaitMode,
 };
 use dlock::store::{Cx, Transact, WaitFor};
@@ -160,7 +160,7 @@ impl<B: Transact> Comparison<'_, B> {
         let answer = self.store_of(level).request(&self.model.key, request, WITHIN).expect("it answers");
         match (self.model.acquire(&self.now, request), answer) {
             // A waiter in the overflow queue only learns how many are in the record. Later ones with terms are there, too.
-            (AcquireResult::Queued(place), AcquireResult::Queued(told)) => {
+            (Decision::Queued { place, .. }, Decision::Queued { place: told, .. }) => {
                 let later = self.model.queue[place + 1..].iter().filter(|it| Terms::of(&it.info) != Terms::default());
                 prop_assert!(told <= place + later.count());
             }

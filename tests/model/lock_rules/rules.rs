@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dlock::model::{
-    AcquireResult, Event, EventKind, Grant, Holder, LeaseId, MAX_EVENTS, Mode, OFFER, Refusal, Released, Renewed, Role,
+    Decision, Event, EventKind, Grant, Holder, LeaseId, MAX_EVENTS, Mode, OFFER, Refusal, Released, Renewed, Role,
     Timestamp, Unlocked, WaitMode, Waiter,
 };
 
@@ -99,7 +99,7 @@ fn a_lease_occurs_once_as_holder_or_waiter(t: &Transition) -> bool {
 
 fn an_ended_lease_never_comes_back(t: &Transition) -> bool {
     let asked =
-        |id| matches!(&t.operation, Operation::Acquire(request, AcquireResult::Granted(_)) if request.level == id);
+        |id| matches!(&t.operation, Operation::Acquire(request, Decision::Granted { .. }) if request.level == id);
     t.after.holders.iter().all(|hold| match t.current.hold(hold.lease) {
         Some(was) => hold.levels.iter().all(|level| has_level(was, level.id) || asked(level.id)),
         None => asked(hold.lease) && hold.levels.len() == 1 && hold.levels[0].id == hold.lease,
@@ -134,7 +134,7 @@ fn a_lease_ends_exactly_when_the_record_says(t: &Transition) -> bool {
 
 fn a_cooling_key_stays_taken_exactly_for_its_min_hold(t: &Transition) -> bool {
     let min_hold = |lease| match &t.operation {
-        Operation::Acquire(request, AcquireResult::Granted(_))
+        Operation::Acquire(request, Decision::Granted { .. })
             if request.lease == lease && !request.min_hold.is_zero() =>
         {
             let known = t.current.hold(lease).is_some_and(|was| has_level(was, request.level));
@@ -160,7 +160,8 @@ fn the_fence_rises_at_each_grant_and_each_end(t: &Transition) -> bool {
 
 fn reentry_keeps_fence_mode_and_grant_time(t: &Transition) -> bool {
     let kept = t.kept().all(|(was, is)| (was.fence, was.granted_at, was.mode) == (is.fence, is.granted_at, is.mode));
-    let Operation::Acquire(request, AcquireResult::Granted(Grant { fence, depth, waited, .. })) = &t.operation else {
+    let Operation::Acquire(request, Decision::Granted { grant: Grant { fence, depth, waited, .. }, .. }) = &t.operation
+    else {
         return kept;
     };
     let matches_grant = |hold: &Holder| {
@@ -189,22 +190,22 @@ fn a_compatible_request_is_granted_at_once(t: &Transition) -> bool {
     let fits = are_compatible(modes(&t.current.holders, &t.current.queue[..ahead]).chain([request.mode]));
     let waits = request.wait_mode != WaitMode::None;
     match result {
-        AcquireResult::Granted(_) => fits,
-        AcquireResult::Queued(place) => !fits && waits && *place == ahead,
-        AcquireResult::Busy(holders, waiting) => {
+        Decision::Granted { .. } => fits,
+        Decision::Queued { place, .. } => !fits && waits && *place == ahead,
+        Decision::Busy { holders, waiting } => {
             !fits && !waits && *holders == t.after.holders && *waiting == t.after.queue.len()
         }
-        AcquireResult::Refused(_) => false,
+        Decision::Refused(_) | Decision::Obstructed(_) => false,
     }
 }
 
 fn the_queue_is_first_come_first_served(t: &Transition) -> bool {
     let mut queue = leases(&t.current.queue);
     match &t.operation {
-        Operation::Acquire(request, AcquireResult::Queued(_)) if !queue.contains(&request.lease) => {
+        Operation::Acquire(request, Decision::Queued { .. }) if !queue.contains(&request.lease) => {
             queue.push(request.lease);
         }
-        Operation::Acquire(request, AcquireResult::Granted(_) | AcquireResult::Busy(..)) => {
+        Operation::Acquire(request, Decision::Granted { .. } | Decision::Busy { .. }) => {
             queue.retain(|lease| *lease != request.lease);
         }
         Operation::Release(id, Released::Unqueued) => queue.retain(|lease| lease != id),
@@ -217,7 +218,7 @@ fn a_waiter_keeps_its_ticket_and_arrival_time(t: &Transition) -> bool {
     let before = |lease| t.current.queue.iter().find(|waiter| waiter.lease == lease);
     let waits = t.after.queue.iter().all(|is| {
         let until = match &t.operation {
-            Operation::Acquire(request, AcquireResult::Queued(_)) if request.lease == is.lease => {
+            Operation::Acquire(request, Decision::Queued { .. }) if request.lease == is.lease => {
                 match request.wait_mode {
                     WaitMode::SignOfLife(ttl) => Some(t.now().after(ttl)),
                     WaitMode::None | WaitMode::Attended => None,
@@ -262,7 +263,7 @@ fn a_repeated_request_gets_the_same_result(t: &Transition) -> bool {
     let at_once = again.acquire(&t.world, request) == *result && again == t.after;
     at_once
         && t.current.hold(request.lease).filter(|hold| has_level(hold, request.level)).is_none_or(|hold| {
-            matches!(result, AcquireResult::Granted(grant) if grant.fence == hold.fence)
+            matches!(result, Decision::Granted { grant, .. } if grant.fence == hold.fence)
                 && t.after.holders == t.current.holders
         })
 }
@@ -275,10 +276,10 @@ fn if_fence_grants_only_a_free_key_with_that_fence(t: &Transition) -> bool {
     }
     let (same, free) = (expected == t.current.fence, t.current.holders.is_empty());
     match result {
-        AcquireResult::Granted(_) => same && free,
-        AcquireResult::Busy(holders, waiting) => same && *holders == t.current.holders && (!free || *waiting > 0),
-        AcquireResult::Refused(Refusal::Fence(fence)) => !same && *fence == t.current.fence,
-        AcquireResult::Queued(_) | AcquireResult::Refused(_) => false,
+        Decision::Granted { .. } => same && free,
+        Decision::Busy { holders, waiting } => same && *holders == t.current.holders && (!free || *waiting > 0),
+        Decision::Refused(Refusal::Fence(fence)) => !same && *fence == t.current.fence,
+        Decision::Queued { .. } | Decision::Refused(_) | Decision::Obstructed(_) => false,
     }
 }
 
@@ -288,7 +289,7 @@ fn reentry_needs_a_live_lease_and_has_a_limit(t: &Transition) -> bool {
     if hold.is_some_and(|hold| has_level(hold, request.level)) || (hold.is_none() && request.level == request.lease) {
         return true;
     }
-    let lost = AcquireResult::Refused(Refusal::Lost);
+    let lost = Decision::Refused(Refusal::Lost);
     let Some(hold) = hold.filter(|hold| !hold.levels.is_empty() && !hold.revoked && request.level != request.lease)
     else {
         return *result == lost;
@@ -299,12 +300,14 @@ fn reentry_needs_a_live_lease_and_has_a_limit(t: &Transition) -> bool {
     };
     let depth = hold.levels.len();
     if request.if_fence.is_some_and(|expected| expected != t.current.fence) {
-        return *result == AcquireResult::Refused(Refusal::Fence(t.current.fence));
+        return *result == Decision::Refused(Refusal::Fence(t.current.fence));
     }
     match result {
-        AcquireResult::Granted(grant) => contains && grant.depth == depth + 1 && depth <= request.max_reentry as usize,
-        AcquireResult::Refused(Refusal::Narrower(mode)) => !contains && *mode == hold.mode,
-        AcquireResult::Refused(Refusal::TooDeep(limit)) => {
+        Decision::Granted { grant, .. } => {
+            contains && grant.depth == depth + 1 && depth <= request.max_reentry as usize
+        }
+        Decision::Refused(Refusal::Narrower(mode)) => !contains && *mode == hold.mode,
+        Decision::Refused(Refusal::TooDeep(limit)) => {
             contains && *limit == request.max_reentry && depth > request.max_reentry as usize
         }
         _ => false,

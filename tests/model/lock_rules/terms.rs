@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Fence, Holder, Level, LevelId, LevelState, Mode, OwnerInfo, Record, Refusal,
+    AcquireRequest, Decision, Fence, Holder, Level, LevelId, LevelState, Mode, Obstacle, OwnerInfo, Record, Refusal,
     WaitMode, Waiter,
 };
 use proptest::prelude::*;
@@ -192,7 +192,7 @@ fn belongs_to(holder: &Holder, owner: Option<&String>) -> bool {
 }
 
 /// Returns the request of a transition, its terms and its result, unless its level had the key before.
-fn request(t: &Transition) -> Option<(&AcquireRequest, Terms, &AcquireResult)> {
+fn request(t: &Transition) -> Option<(&AcquireRequest, Terms, &Decision)> {
     let Operation::Acquire(request, result) = &t.operation else { return None };
     let is_known = matches!(t.current.standing(request.level), LevelState::Holding { .. });
     (!is_known).then(|| (&**request, Terms::of(&request.info), result))
@@ -201,7 +201,7 @@ fn request(t: &Transition) -> Option<(&AcquireRequest, Terms, &AcquireResult)> {
 /// Returns the request and its terms if the transition has granted a lease or a further level.
 fn grant(t: &Transition) -> Option<(&AcquireRequest, Terms)> {
     request(t)
-        .and_then(|(request, terms, result)| matches!(result, AcquireResult::Granted(_)).then_some((request, terms)))
+        .and_then(|(request, terms, result)| matches!(result, Decision::Granted { .. }).then_some((request, terms)))
 }
 
 fn the_modes_of_all_leases_are_compatible(t: &Transition) -> bool {
@@ -253,7 +253,7 @@ fn no_ordinary_waiter_is_ahead_of_an_urgent_one(t: &Transition) -> bool {
 }
 
 fn a_pause_does_not_delay_a_request_that_ignores_it(t: &Transition) -> bool {
-    let Some((_, terms, AcquireResult::Queued(place))) = request(t) else { return true };
+    let Some((_, terms, Decision::Queued { place, .. })) = request(t) else { return true };
     let ahead = &t.after.queue[..*place];
     !terms.ignore_pause || !is_paused(&t.after) || ahead.iter().all(|other| Terms::of(&other.info).ignore_pause)
 }
@@ -292,7 +292,14 @@ fn a_request_is_refused_exactly_if_it_is_superseded_removed_or_owned(t: &Transit
     let is_removed = removed.as_array().into_iter().flatten().any(|removal| removal["lease"] == json!(request.lease));
     let is_owned = leases(&t.current).any(|holder| belongs_to(holder, terms.owner.as_ref()));
     let has_ended = !terms.is_for_owner && is_known(&t.before, terms.owner.as_ref());
-    (*result == AcquireResult::Refused(Refusal::Lost)) == (is_superseded || is_removed || is_owned || has_ended)
+    match result {
+        Decision::Obstructed(Obstacle::Superseded { .. }) => is_superseded,
+        Decision::Obstructed(Obstacle::Removed(_)) => is_removed,
+        Decision::Obstructed(Obstacle::Owned(_)) => is_owned,
+        Decision::Obstructed(Obstacle::Ended) => has_ended,
+        Decision::Refused(Refusal::Lost) => false,
+        _ => !(is_superseded || is_removed || is_owned || has_ended),
+    }
 }
 
 /// Returns whether the record lists an owner that has acquired the key.
@@ -329,11 +336,11 @@ fn a_waiter_only_leaves_for_a_reason(t: &Transition) -> bool {
     t.current.queue.iter().filter(|waiter| t.after.standing(waiter.lease) == LevelState::Gone).all(|waiter| {
         let own = Terms::of(&waiter.info);
         let is_dismissed = request(t).is_some_and(|(_, terms, result)| {
-            let is_granted = matches!(result, AcquireResult::Granted(_));
+            let is_granted = matches!(result, Decision::Granted { .. });
             let is_older = own.sequence.is_some() && own.sequence < terms.sequence;
             let is_hindered = !is_granted && own.ignore_pause && !terms.ignore_pause && is_paused(&t.current);
             let is_superseded = (is_older || own.replace && terms.replace) && !is_hindered;
-            is_superseded && (is_granted || matches!(result, AcquireResult::Queued(_)))
+            is_superseded && (is_granted || matches!(result, Decision::Queued { .. }))
                 || is_granted && terms.is_for_owner && terms.owner == own.owner
         });
         match t.operation {
@@ -355,7 +362,8 @@ fn a_removed_waiter_stays_out_until_it_releases(t: &Transition) -> bool {
         return is_removed && t.after.hold(lease) == Some(was);
     }
     let request = crate::support::ask::ask(lease, Duration::from_secs(1));
-    let is_refused = |record: &mut Record| record.acquire(&t.world, &request) == AcquireResult::Refused(Refusal::Lost);
+    let is_refused =
+        |record: &mut Record| matches!(record.acquire(&t.world, &request), Decision::Obstructed(Obstacle::Removed(_)));
     let mut record = t.after.clone();
     let stays_out = record.standing(lease) == LevelState::Gone && is_refused(&mut record) && is_refused(&mut record);
     record.release(&t.world, lease, None);
@@ -391,7 +399,7 @@ fn only_force_takes_a_lease_from_its_keeper(t: &Transition) -> bool {
 }
 
 fn a_request_that_does_not_wait_blocks_nothing(t: &Transition) -> bool {
-    let Some((request, _, AcquireResult::Busy(..))) = request(t) else { return true };
+    let Some((request, _, Decision::Busy { .. })) = request(t) else { return true };
     let mut others = t.current.queue.iter().filter(|waiter| waiter.lease != request.lease);
     t.after.standing(request.level) == LevelState::Gone
         && others.all(|waiter| t.after.standing(waiter.lease) != LevelState::Gone)
@@ -399,14 +407,14 @@ fn a_request_that_does_not_wait_blocks_nothing(t: &Transition) -> bool {
 }
 
 fn each_run_of_an_owner_gets_a_higher_fence(t: &Transition) -> bool {
-    let Some((request, terms, AcquireResult::Granted(grant))) = request(t) else { return true };
+    let Some((request, terms, Decision::Granted { grant, .. })) = request(t) else { return true };
     let is_step = request.level != request.lease && terms.owner.is_some() && !terms.is_for_owner;
     !is_step || grant.fence > t.current.fence && grant.fence == t.after.fence
 }
 
 fn a_new_request_stops_exactly_the_holders_that_it_replaces(t: &Transition) -> bool {
     let Some((request, terms, result)) = request(t) else { return true };
-    let is_admitted = matches!(result, AcquireResult::Granted(_) | AcquireResult::Queued(_));
+    let is_admitted = matches!(result, Decision::Granted { .. } | Decision::Queued { .. });
     let is_passing = terms.ignore_pause || !is_paused(&t.current);
     let may_wait = request.wait_mode != WaitMode::None && request.if_fence.is_none();
     let replaces = terms.replace && request.level == request.lease && is_admitted && is_passing && may_wait;

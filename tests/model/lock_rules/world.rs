@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dlock::model::{
-    AcquireRequest, AcquireResult, Clock, CommandExit, EventKind, Fence, Forgotten, Holder, LeaseId, LevelId, OFFER,
+    AcquireRequest, Clock, CommandExit, Decision, EventKind, Fence, Forgotten, Holder, LeaseId, LevelId, OFFER,
     OwnerInfo, Pause, Record, Released, Renewed, Role, Ticket, Timestamp, Unlocked,
 };
 
@@ -20,7 +20,7 @@ pub(crate) struct World {
 /// An operation on a record, with its arguments and its result.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
-    Acquire(Box<AcquireRequest>, AcquireResult),
+    Acquire(Box<AcquireRequest>, Decision),
     Renew(LevelId, Duration, Renewed),
     Release(LevelId, Released),
     Unlock(Vec<LeaseId>, bool, Unlocked),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use dlock::model::AcquireResult;
+use dlock::model::Decision;
 use nix::sys::signal::Signal::SIGKILL;
 
 use super::{BOUNDED, ledger};
@@ -74,11 +74,11 @@ fn a_lease_lasts_at_least_its_ttl_from_the_request_even_with_slow_replies() {
         let (first, second) = (ask(1, TTL), ask(2, TTL));
         let asked = Instant::now();
         let answer = far.request(&key(), &first, WITHIN).expect("the server answers");
-        assert!(matches!(answer, AcquireResult::Granted(_)), "{answer:?}");
+        assert!(matches!(answer, Decision::Granted { .. }), "{answer:?}");
         // A client that learns of the lease late must not consider it expired. No client gets the key before the lease
         // ends.
-        assert!(matches!(far.request(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))));
-        while !matches!(near.request(&key(), &second, WITHIN).expect("the server answers"), AcquireResult::Granted(_)) {
+        assert!(matches!(far.request(&key(), &second, WITHIN), Ok(Decision::Busy { .. })));
+        while !matches!(near.request(&key(), &second, WITHIN).expect("the server answers"), Decision::Granted { .. }) {
             std::thread::sleep(Duration::from_millis(20));
         }
         assert!(asked.elapsed() >= TTL, "{:?}", asked.elapsed());

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, WaitMode};
+use dlock::model::{AcquireRequest, Decision, Key, LeaseId, WaitMode};
 use dlock::store::{NatsAddress, NatsBackend, Transact as _};
 use serde_json::json;
 
@@ -89,7 +89,7 @@ fn a_client_is_not_refused_for_the_size_of_a_record_that_has_changed_since() {
         }
         record.acquire(clock, &request)
     });
-    assert!(matches!(result, Ok(AcquireResult::Granted(_))), "{result:?}");
+    assert!(matches!(result, Ok(Decision::Granted { .. })), "{result:?}");
 }
 
 #[test(all(nats), calm)]

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dlock::model::{AcquireResult, Timestamp};
+use dlock::model::{Decision, Timestamp};
 use dlock::store::{Cx, Store as _};
 
 use super::ledger;
@@ -34,13 +34,13 @@ fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
             let asked = now();
             let answer = far.request(&key(), &first, WITHIN).expect("the server answers");
             let answered = now();
-            assert!(matches!(answer, AcquireResult::Granted(_)), "{answer:?}");
+            assert!(matches!(answer, Decision::Granted { .. }), "{answer:?}");
             let until = |record: dlock::model::Record| record.holders[0].ends_at().expect("it ends");
             let first_end = until(near.record(&key()).expect("the server answers").expect("a record"));
             assert!(first_end >= asked.after(TTL), "round {round}: others may take it before its holder stops");
             assert!(first_end <= answered.after(TTL), "round {round}");
             // A client that learns of the lease late must not consider it expired.
-            assert!(matches!(far.request(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))));
+            assert!(matches!(far.request(&key(), &second, WITHIN), Ok(Decision::Busy { .. })));
             near.release(Cx::within(WITHIN), &key(), first.level, None).expect("the server answers");
         }
         // The end of a lease that expires during a request is judged by the server's time, not by the arrival of the
@@ -49,7 +49,7 @@ fn a_lease_starts_between_request_and_reply_even_with_slow_replies() {
         near.request(&key(), &short, WITHIN).expect("the server answers");
         let end =
             near.record(&key()).expect("the server answers").expect("a record").holders[0].ends_at().expect("it ends");
-        while !matches!(far.request(&key(), &second, WITHIN).expect("the server answers"), AcquireResult::Granted(_)) {}
+        while !matches!(far.request(&key(), &second, WITHIN).expect("the server answers"), Decision::Granted { .. }) {}
         assert!(now() >= end);
     });
 }
@@ -81,7 +81,7 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
         for (one, two) in [(&right, &wrong), (&wrong, &right)] {
             let (first, second) = (ask(1, TTL), ask(2, TTL));
             let mut granted = |answer| match answer {
-                Ok(AcquireResult::Granted(grant)) => {
+                Ok(Decision::Granted { grant, .. }) => {
                     assert_rule!(fence < Some(grant.fence), "{fence:?} {grant:?}");
                     fence = Some(grant.fence);
                 }
@@ -89,7 +89,7 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
             };
             granted(one.request(&key(), &first, WITHIN));
             let asked = SystemTime::now();
-            assert!(matches!(two.request(&key(), &second, WITHIN), Ok(AcquireResult::Busy(..))), "it is held");
+            assert!(matches!(two.request(&key(), &second, WITHIN), Ok(Decision::Busy { .. })), "it is held");
             assert!(
                 one.extend(&key(), first.level, TTL, WITHIN)
                     .is_ok_and(|renewed| format!("{renewed:?}").contains("Until"))
@@ -97,7 +97,7 @@ fn a_leader_with_a_wrong_clock_ends_no_lease_and_fences_still_rise() {
             // A lease that is no longer renewed lasts for at most one additional TTL after the clock has changed.
             let answer = loop {
                 match two.request(&key(), &second, WITHIN) {
-                    Ok(AcquireResult::Busy(..)) => thread::sleep(Duration::from_millis(20)),
+                    Ok(Decision::Busy { .. }) => thread::sleep(Duration::from_millis(20)),
                     answer => break answer,
                 }
             };

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use dlock::model::{AcquireRequest, AcquireResult, CommandExit, Key, LeaseId, OwnerInfo, Released, Renewed};
+use dlock::model::{AcquireRequest, CommandExit, Decision, Key, LeaseId, OwnerInfo, Released, Renewed};
 use dlock::store::{Cx, PostgresAddress, PostgresBackend, Store as _};
 
 use super::BOUNDED;
@@ -190,7 +190,7 @@ fn acquire_and_release(store: &Store, times: u32) {
             },
             ..ask::ask(lease, WITHIN)
         };
-        assert!(matches!(table.request(&key, &ask, WITHIN), Ok(AcquireResult::Granted(_))));
+        assert!(matches!(table.request(&key, &ask, WITHIN), Ok(Decision::Granted { .. })));
         assert!(matches!(table.extend(&key, lease, WITHIN, WITHIN), Ok(Renewed::Until(_))));
         let ending = Some(CommandExit { exit: Some(0), ..CommandExit::default() });
         assert_eq!(

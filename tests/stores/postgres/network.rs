@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dlock::model::{AcquireResult, Key, LeaseId};
+use dlock::model::{Decision, Key, LeaseId};
 use dlock::store::{Cx, PostgresAddress, PostgresBackend, Store as _};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -91,7 +91,7 @@ fn a_grant_to_a_client_that_gave_up_is_taken_back() {
         let record = store.sql("SELECT record->'counters'->>'grants', json_array_length(record->'holders') FROM TABLE");
         record == "2|0"
     });
-    assert!(matches!(far.request(&key, &ask, Duration::from_secs(5)), Ok(AcquireResult::Granted(_))));
+    assert!(matches!(far.request(&key, &ask, Duration::from_secs(5)), Ok(Decision::Granted { .. })));
 }
 
 #[test(ci(postgres), calm)]

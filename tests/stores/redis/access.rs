@@ -7,7 +7,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, OwnerInfo, Released, WaitMode};
+use dlock::model::{AcquireRequest, Decision, Key, LeaseId, OwnerInfo, Released, WaitMode};
 use dlock::store::{Address, Changed, Cx, ErrorKind, RedisStore, Scope, Store as _, StoreError, StoreUrl, WaitFor};
 use redis::Commands as _;
 
@@ -100,10 +100,10 @@ fn use_all_operations(store: &RedisStore, key: &Key) -> Result<(), StoreError> {
     let ask = |number, wait_mode| AcquireRequest { wait_mode, ..ask::ask(lease(number), WITHIN) };
     let (holder, waiter, impatient) =
         (ask(1, WaitMode::None), ask(2, WaitMode::SignOfLife(SIGN_OF_LIFE_TTL)), ask(3, WaitMode::None));
-    assert!(matches!(store.request(key, &holder, WITHIN)?, AcquireResult::Granted(_)));
+    assert!(matches!(store.request(key, &holder, WITHIN)?, Decision::Granted { .. }));
     store.extend(key, holder.level, WITHIN, WITHIN)?;
-    assert_eq!(store.request(key, &waiter, WITHIN)?, AcquireResult::Queued(0));
-    assert!(matches!(store.request(key, &impatient, WITHIN)?, AcquireResult::Busy(_, 1)));
+    assert_eq!(store.request(key, &waiter, WITHIN)?, Decision::Queued { place: 0, kept: Some(Vec::new()) });
+    assert!(matches!(store.request(key, &impatient, WITHIN)?, Decision::Busy { waiting: 1, .. }));
     // Wait for longer than a sign of life is valid. Without a new one after two thirds of that time, the queue would be
     // empty.
     store.wait(key, &WaitFor::Turn(waiter.level), Some(SIGN_OF_LIFE_TTL * 5 / 4))?;
@@ -119,7 +119,7 @@ fn use_all_operations(store: &RedisStore, key: &Key) -> Result<(), StoreError> {
         }
     }
     store.wait(key, &WaitFor::Turn(waiter.level), Some(WITHIN))?;
-    assert!(matches!(store.request(key, &waiter, WITHIN)?, AcquireResult::Granted(_)));
+    assert!(matches!(store.request(key, &waiter, WITHIN)?, Decision::Granted { .. }));
     store.revoke(key, &[waiter.lease], false, &OwnerInfo::default())?;
     store.wait(key, &WaitFor::Hold(waiter.level), Some(WITHIN))?;
     store.release(Cx::within(WITHIN), key, waiter.level, None).map(drop)

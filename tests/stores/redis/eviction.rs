@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use dlock::model::{AcquireRequest, AcquireResult, Key, LeaseId, Timestamp, WaitMode};
+use dlock::model::{AcquireRequest, Decision, Key, LeaseId, Timestamp, WaitMode};
 use dlock::store::{Address, RedisStore, Scope};
 use redis::{Commands as _, Value};
 
@@ -192,7 +192,7 @@ fn the_next_run_of_any_key_gives_the_data_of_dead_holders_and_waiters_a_ttl() {
         let dead = ["dead", "a b", "{é}%\u{1d55c}", "dlock"];
         store.set_clock(Some(start));
         for name in dead {
-            assert!(matches!(acquire(name, 30, WaitMode::None), AcquireResult::Granted(_)));
+            assert!(matches!(acquire(name, 30, WaitMode::None), Decision::Granted { .. }));
         }
         acquire("dead", 30, WaitMode::SignOfLife(Duration::from_secs(24)));
         acquire("alive", 3600, WaitMode::None);

@@ -9,9 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use dlock::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, Key, LeaseId, LevelId, Record, Released, Timestamp,
-};
+use dlock::model::{AcquireRequest, CommandExit, Decision, Key, LeaseId, LevelId, Record, Released, Timestamp};
 use dlock::store::{
     Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, KeyHistory, Membership, Node,
     NodeList, Observer, Outcome, Page, Query, RedisStore, Renewal, Ring, Scope, SetupOutcome, Step, StepReply, Store,
@@ -259,7 +257,7 @@ fn ask(ttl: Duration) -> AcquireRequest {
 fn take(ring: &Ring, key: &Key) -> Option<(LevelId, u64)> {
     let ask = ask(WITHIN);
     match ring.request(key, &ask, WITHIN) {
-        Ok(AcquireResult::Granted(grant)) => Some((ask.level, grant.fence.0)),
+        Ok(Decision::Granted { grant, .. }) => Some((ask.level, grant.fence.0)),
         Ok(_) | Err(StoreError { kind: ErrorKind::Unfit | ErrorKind::Unreachable, .. }) => None,
         Err(error) => panic!("{error}"),
     }

@@ -149,8 +149,8 @@ impl Process {
         loop {
             self.live()?;
             match self.store.acquire(Cx::within(TIMEOUT), key, request) {
-                Ok(Decision::Granted(..)) => return Ok(Some(asked)),
-                Ok(Decision::Busy(..) | Decision::Refused(_) | Decision::Obstructed(_)) => return Ok(None),
+                Ok(Decision::Granted { .. }) => return Ok(Some(asked)),
+                Ok(Decision::Busy { .. } | Decision::Refused(_) | Decision::Obstructed(_)) => return Ok(None),
                 _ if until.is_some_and(|until| until.left().is_zero()) => return Ok(None),
                 Ok(Decision::Queued { .. }) => {
                     let terms = request.terms();

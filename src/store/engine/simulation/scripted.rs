@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::memory::{Connection, Refusal, RequestError};
-use crate::model::{AcquireRequest, AcquireResult, Key, LeaseId, Record, Timestamp};
+use crate::model::{AcquireRequest, Decision, Key, LeaseId, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::{
@@ -64,7 +64,7 @@ impl Scripted {
     }
 
     /// Requests a key for the lease 2.
-    fn request_key(&self) -> Result<AcquireResult, StoreError> {
+    fn request_key(&self) -> Result<Decision, StoreError> {
         self.transact(&key("k"), Some(lease(2)), |record, clock| record.acquire(clock, &request(2)))
     }
 }
@@ -114,7 +114,7 @@ impl Server for Scripted {
             return Err(RequestError::Invalid("it is no record".into()));
         }
         let (mut record, now) = (Record::new(key.clone()), Timestamp::default());
-        assert!(matches!(record.acquire(&now, &request(1)), AcquireResult::Granted(_)));
+        assert!(matches!(record.acquire(&now, &request(1)), Decision::Granted { .. }));
         record.has_overflow = self.has_overflow;
         Ok(Some(Snapshot::new(key, Some(record), Liveness::new(), now, ())))
     }
@@ -228,7 +228,7 @@ fn a_connection_is_closed_after_a_failed_subscription() {
 #[test]
 fn a_waiter_whose_session_has_ended_begins_again_before_it_writes() {
     let backend = Scripted::new(Some(InjectedFault::EndedSession));
-    assert!(matches!(backend.request_key(), Ok(AcquireResult::Queued(_))));
+    assert!(matches!(backend.request_key(), Ok(Decision::Queued { .. })));
     assert_eq!(*lock(&backend.calls), ["connect", "read", "connect", "read", "swap"]);
 }
 

@@ -29,8 +29,8 @@ pub use self::voter::{NodeUptime, Origin, Vote, Voter};
 use super::doctor::nodes;
 use super::joint_observer::Observers;
 use crate::model::{
-    AcquireRequest, AcquireResult, CommandExit, Decision, JobNote, Key, LevelId, Mode, Record, Refusal, RefusedRun,
-    Released, Renewed, SkipReason, Terms, Timestamp, Unlocked,
+    AcquireRequest, CommandExit, Decision, Holder, JobNote, Key, LevelId, Mode, Record, Refusal, RefusedRun, Released,
+    Renewed, SkipReason, Terms, Timestamp, Unlocked,
 };
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
@@ -203,23 +203,26 @@ impl Quorum {
     }
 
     /// Reads the record to learn the slot of a grant or the reason of a refusal. The nodes may give different reasons.
-    fn explain(&self, key: &Key, request: &AcquireRequest, result: AcquireResult) -> Result<Decision, StoreError> {
+    fn explain(&self, key: &Key, request: &AcquireRequest, decision: Decision) -> Result<Decision, StoreError> {
         let read = || self.inspect(Cx::default(), key).map(|record| record.unwrap_or_else(|| Record::new(key.clone())));
-        match (&result, request.mode) {
+        match (decision, request.mode) {
             // The votes may name only the pause, which is not the reason.
-            (AcquireResult::Busy(_, waiting), _) if request.terms().ignore_pause => {
-                Ok(Decision::Busy(read()?.holders, *waiting))
+            (Decision::Busy { waiting, .. }, _) if request.terms().ignore_pause => {
+                Ok(Decision::Busy { holders: read()?.holders, waiting })
             }
-            (AcquireResult::Granted(_), Mode::Slots(_)) => Ok(read()?.explain(request, result)),
-            (AcquireResult::Refused(Refusal::Lost), _) => match read()?.explain(request, result) {
+            (Decision::Granted { grant, .. }, Mode::Slots(_)) => {
+                Ok(Decision::Granted { grant, slot: read()?.hold(request.lease).and_then(Holder::slot_of_runs) })
+            }
+            (Decision::Refused(Refusal::Lost), _) => match read()?.obstacle(request) {
+                Some(obstacle) => Ok(Decision::Obstructed(obstacle)),
                 // The obstacle was gone when the record was read, so the caller has to ask again.
-                Decision::Refused(_) if request.level == request.lease && !request.terms().is_empty() => {
+                None if request.level == request.lease && !request.terms().is_empty() => {
                     let message = format!("{}: it refuses the request, but its record shows no reason", self.info.name);
                     Err(StoreError::new(ErrorKind::Unreachable, message))
                 }
-                decision => Ok(decision),
+                None => Ok(Decision::Refused(Refusal::Lost)),
             },
-            _ => Ok(Decision::new(result, None, None)),
+            (decision, _) => Ok(decision),
         }
     }
 
@@ -236,20 +239,20 @@ impl Quorum {
     }
 
     /// Re-enters a lease on all nodes that have it, for a request that starts no command.
-    fn reenter(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<AcquireResult, StoreError> {
+    fn reenter(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
         let until = BootInstant::now().after(within);
         let (key, request) = (key.clone(), ask.clone());
         let mut round = self.ask_all(until, move |node, within| node.acquire(Cx::within(within), &key, &request));
         let (mut grants, mut refusals, mut errors) = (Vec::new(), Vec::new(), Vec::new());
         while let Some((index, answer)) = round.next(until) {
             match answer {
-                Ok(Decision::Granted(grant, _)) => grants.push(grant),
+                Ok(Decision::Granted { grant, .. }) => grants.push(grant),
                 Ok(Decision::Refused(refusal)) => refusals.push(refusal),
                 Ok(_) => refusals.push(Refusal::Lost),
                 Err(error) => errors.push((index, error)),
             }
             if grants.len() == self.majority() {
-                return Ok(AcquireResult::Granted(grants[0]));
+                return Ok(Decision::Granted { grant: grants[0], slot: None });
             }
         }
         errors.extend(timeout_errors(&self.nodes, &round.silent));
@@ -257,7 +260,7 @@ impl Quorum {
             // A node that lost its data reports the lease as lost. Any other refusal tells more.
             Some(first) if refusals.len() > self.nodes.len() - self.majority() => {
                 let other = refusals.iter().find(|refusal| **refusal != Refusal::Lost);
-                Ok(AcquireResult::Refused(*other.unwrap_or(first)))
+                Ok(Decision::Refused(*other.unwrap_or(first)))
             }
             _ => Err(self.majority_error(errors)),
         }

@@ -7,7 +7,7 @@ use super::node::{Round, timeout_errors};
 use super::tally::{Tally, VoteDecision};
 use super::{GRACE, Quorum, SEND_TIMEOUT, Vote, lock, wait};
 use crate::model::{
-    AcquireRequest, AcquireResult, Fence, Grant, Holder, Key, LevelId, Proposal, Refusal, Released, WaitMode,
+    AcquireRequest, Decision, Fence, Grant, Holder, Key, LevelId, Proposal, Refusal, Released, WaitMode,
 };
 use crate::os::clock::{BootInstant, Deadline};
 use crate::store::{Connections as _, Cx, StoreError};
@@ -105,25 +105,20 @@ impl Quorum {
     /// Withdraws a request, but keeps the places in the queues.
     fn withdraw_votes(&self, key: &Key, level: LevelId, tally: &Tally) {
         let has_not_granted = |index: usize| {
-            tally.votes.iter().any(|(other, vote)| *other == index && !matches!(vote.answer, AcquireResult::Granted(_)))
+            tally.votes.iter().any(|(other, vote)| *other == index && !matches!(vote.answer, Decision::Granted { .. }))
         };
         self.withdraw(key, level, (0..self.nodes.len()).filter(|index| !has_not_granted(*index)));
     }
 
     /// Acquires a lease by proposing fences until a majority agrees or the votes show who has the key.
-    pub(super) fn propose(
-        &self,
-        key: &Key,
-        ask: &AcquireRequest,
-        within: Duration,
-    ) -> Result<AcquireResult, StoreError> {
+    pub(super) fn propose(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
         let mut until = BootInstant::now().after(within);
         let is_waiter = self.state().waiting.contains_key(&ask.level);
         let mut seen = Fence::default();
         if let Some(expected) = ask.if_fence {
             seen = self.fence(key)?;
             if seen != expected {
-                return Ok(AcquireResult::Refused(Refusal::Fence(seen)));
+                return Ok(Decision::Refused(Refusal::Fence(seen)));
             }
         }
         let mut started = BootInstant::now();
@@ -134,7 +129,7 @@ impl Quorum {
         loop {
             let proposed = AcquireRequest { proposal: Some(Proposal { fence, again: false }), ..ask.clone() };
             let Some((mut tally, mut decision)) = self.vote(key, &proposed, std::mem::take(&mut earlier), until) else {
-                return Ok(AcquireResult::Refused(Refusal::Lost));
+                return Ok(Decision::Refused(Refusal::Lost));
             };
             earlier = std::mem::take(&mut tally.earlier);
             // Clients that split the votes would wait for each other. A waiter keeps its places in the queues, though.
@@ -165,7 +160,7 @@ impl Quorum {
                 VoteDecision::TooLow(highest) if until.left() > GRACE => {
                     self.withdraw(key, ask.level, 0..self.nodes.len());
                     if ask.if_fence.is_some_and(|expected| highest > expected) {
-                        return Ok(AcquireResult::Refused(Refusal::Fence(highest)));
+                        return Ok(Decision::Refused(Refusal::Fence(highest)));
                     }
                     // The first time, just propose a higher fence. After that, other clients are proposing as well, so
                     // pause.
@@ -187,15 +182,15 @@ impl Quorum {
                 VoteDecision::Queued(ahead) => {
                     self.withdraw_votes(key, ask.level, &tally);
                     self.prepare_wait(key, ask.level, &tally);
-                    return Ok(AcquireResult::Queued(ahead));
+                    return Ok(Decision::Queued { place: ahead, kept: None });
                 }
                 decision => {
                     let mut round = self.withdraw(key, ask.level, 0..self.nodes.len());
                     self.finish_sending(&mut round, ask.level, drop);
                     return match decision {
-                        VoteDecision::Busy(holders, waiting) => Ok(AcquireResult::Busy(holders, waiting)),
+                        VoteDecision::Busy(holders, waiting) => Ok(Decision::Busy { holders, waiting }),
                         VoteDecision::Split | VoteDecision::TooLow(_) => Err(Self::split_error()),
-                        VoteDecision::Refused(refusal) => Ok(AcquireResult::Refused(refusal)),
+                        VoteDecision::Refused(refusal) => Ok(Decision::Refused(refusal)),
                         VoteDecision::OtherList(index) => Err(self.other_list_error(index)),
                         _ => Err(self.vote_error(&tally)),
                     };
@@ -213,15 +208,15 @@ impl Quorum {
     }
 
     /// Completes a lease that a majority has granted.
-    fn complete(&self, key: &Key, ask: &AcquireRequest, tally: &Tally, grant: Grant) -> AcquireResult {
+    fn complete(&self, key: &Key, ask: &AcquireRequest, tally: &Tally, grant: Grant) -> Decision {
         let mut state = self.state();
         state.waiting.remove(&ask.level);
         if state.ended.contains(&ask.level) {
-            return AcquireResult::Refused(Refusal::Lost);
+            return Decision::Refused(Refusal::Lost);
         }
         // Nodes that have this client in their queues must grant the lease, too. A node where the key is free would
         // offer it to others.
-        let queued = tally.votes.iter().filter(|(_, vote)| matches!(vote.answer, AcquireResult::Queued(_)));
+        let queued = tally.votes.iter().filter(|(_, vote)| matches!(vote.answer, Decision::Queued { .. }));
         let proposal = Some(Proposal { fence: grant.fence, again: true });
         let ask = AcquireRequest { proposal, wait_mode: WaitMode::None, if_fence: None, ..ask.clone() };
         let until = BootInstant::now().after(ask.ttl.unwrap_or_default() / 4);
@@ -230,7 +225,7 @@ impl Quorum {
             let life = life.to_owned();
             Round::begin(&self.nodes, [index], until, move |node, within| node.found(&life, within));
         }
-        AcquireResult::Granted(grant)
+        Decision::Granted { grant, slot: None }
     }
 
     /// Makes these nodes founders of the quorum. From now on they remember all leases.

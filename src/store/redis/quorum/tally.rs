@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::voter::{Origin, Vote};
-use crate::model::{AcquireResult, Fence, Grant, Holder, LeaseId, Refusal};
+use crate::model::{Decision, Fence, Grant, Holder, LeaseId, Refusal};
 use crate::store::StoreError;
 
 /// The votes on one proposal so far.
@@ -54,7 +54,7 @@ pub(super) enum VoteDecision {
 impl Vote {
     /// Returns the holders for which the node has refused the key.
     fn holders(&self) -> &[Holder] {
-        if let AcquireResult::Busy(holders, _) = &self.answer { holders } else { &[] }
+        if let Decision::Busy { holders, .. } = &self.answer { holders } else { &[] }
     }
 }
 
@@ -88,7 +88,7 @@ impl Tally {
     /// Returns the votes for exactly this proposal.
     pub(super) fn agreed(&self) -> impl Iterator<Item = (usize, &Vote, Grant)> {
         self.votes.iter().filter_map(|(index, vote)| match vote.answer {
-            AcquireResult::Granted(grant) if self.fence.is_none_or(|fence| fence == grant.fence) => {
+            Decision::Granted { grant, .. } if self.fence.is_none_or(|fence| fence == grant.fence) => {
                 Some((*index, vote, grant))
             }
             _ => None,
@@ -154,14 +154,16 @@ impl Tally {
         for (_, vote) in &self.votes {
             match &vote.answer {
                 // The node agreed to an earlier proposal of this client.
-                AcquireResult::Granted(grant) if self.fence.is_some_and(|fence| fence != grant.fence) => {
+                Decision::Granted { grant, .. } if self.fence.is_some_and(|fence| fence != grant.fence) => {
                     too_low.push(grant.fence);
                 }
-                AcquireResult::Granted(_) => {}
-                AcquireResult::Refused(Refusal::Fence(fence)) => too_low.push(*fence),
-                AcquireResult::Refused(refusal) => refusals.push(*refusal),
-                AcquireResult::Queued(ahead) => positions.push(*ahead),
-                AcquireResult::Busy(holders, waiting) => busy.push((holders, *waiting)),
+                Decision::Granted { .. } => {}
+                Decision::Refused(Refusal::Fence(fence)) => too_low.push(*fence),
+                Decision::Refused(refusal) => refusals.push(*refusal),
+                // The nodes may name different obstacles, so the merged record tells the reason.
+                Decision::Obstructed(_) => refusals.push(Refusal::Lost),
+                Decision::Queued { place, .. } => positions.push(*place),
+                Decision::Busy { holders, waiting } => busy.push((holders, *waiting)),
             }
         }
         positions.sort_unstable();
@@ -204,7 +206,7 @@ impl Tally {
 
     /// Returns whether a node has agreed, and only a minority has put the request into its queue.
     pub(super) fn is_queued_by_minority(&self) -> bool {
-        let queued = self.votes.iter().filter(|(_, vote)| matches!(vote.answer, AcquireResult::Queued(_))).count();
+        let queued = self.votes.iter().filter(|(_, vote)| matches!(vote.answer, Decision::Queued { .. })).count();
         queued < majority(self.nodes) && self.agreed().next().is_some()
     }
 
@@ -223,7 +225,7 @@ impl Tally {
     /// Returns the number of nodes that may have a lease without saying so: they are silent, or may have forgotten it.
     fn unknown(&self) -> usize {
         let is_reliable =
-            |(_, vote): &&(usize, Vote)| matches!(vote.answer, AcquireResult::Busy(..)) || self.is_trusted(vote);
+            |(_, vote): &&(usize, Vote)| matches!(vote.answer, Decision::Busy { .. }) || self.is_trusted(vote);
         self.nodes - self.votes.iter().filter(is_reliable).count()
     }
 
@@ -251,7 +253,7 @@ impl Tally {
 mod tests {
     use std::time::Duration;
 
-    use super::{AcquireResult, Fence, Grant, Origin, Refusal, Tally, Vote, VoteDecision};
+    use super::{Decision, Fence, Grant, Origin, Refusal, Tally, Vote, VoteDecision};
     use crate::store::redis::quorum::NodeUptime;
     use crate::store::{ErrorKind, StoreError};
 
@@ -261,16 +263,17 @@ mod tests {
         NodeUptime { life: "life".into(), origin, age: Duration::from_secs(age), longest: TTL }
     }
 
-    fn granted(fence: u64) -> AcquireResult {
-        AcquireResult::Granted(Grant { fence: Fence(fence), depth: 1, waited: Duration::ZERO, may_be_paused: false })
+    fn granted(fence: u64) -> Decision {
+        let grant = Grant { fence: Fence(fence), depth: 1, waited: Duration::ZERO, may_be_paused: false };
+        Decision::Granted { grant, slot: None }
     }
 
-    fn busy(waiting: usize) -> AcquireResult {
-        AcquireResult::Busy(Vec::new(), waiting)
+    fn busy(waiting: usize) -> Decision {
+        Decision::Busy { holders: Vec::new(), waiting }
     }
 
     /// Returns the decision after these answers of three nodes to a proposal with fence 7. `None` is an error.
-    fn judge(answers: Vec<Option<(AcquireResult, NodeUptime)>>, all_in: bool) -> VoteDecision {
+    fn judge(answers: Vec<Option<(Decision, NodeUptime)>>, all_in: bool) -> VoteDecision {
         let mut tally = Tally::new(3, Some(Fence(7)), TTL);
         for (index, answer) in answers.into_iter().enumerate() {
             let vote = answer.map(|(answer, tenure)| Vote { answer, tenure });
@@ -285,13 +288,11 @@ mod tests {
         assert_eq!(judge(vec![old(granted(7))], false), VoteDecision::Open);
         assert!(matches!(judge(vec![old(granted(7)), None, old(granted(7))], false), VoteDecision::Won(_)));
         assert_eq!(judge(vec![old(granted(7)), old(granted(6)), None], true), VoteDecision::TooLow(Fence(6)));
-        let low = |fence| old(AcquireResult::Refused(Refusal::Fence(Fence(fence))));
+        let queued = |place| old(Decision::Queued { place, kept: None });
+        let low = |fence| old(Decision::Refused(Refusal::Fence(Fence(fence))));
         assert_eq!(judge(vec![low(8), low(9)], false), VoteDecision::TooLow(Fence(9)));
         assert_eq!(judge(vec![old(busy(0)), low(8), low(9)], true), VoteDecision::TooLow(Fence(9)));
-        assert_eq!(
-            judge(vec![old(granted(7)), old(AcquireResult::Queued(2)), old(AcquireResult::Queued(1))], true),
-            VoteDecision::Queued(2)
-        );
+        assert_eq!(judge(vec![old(granted(7)), queued(2), queued(1)], true), VoteDecision::Queued(2));
     }
 
     #[test]

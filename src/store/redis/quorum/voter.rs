@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{AcquireRequest, AcquireResult, Key, LevelId, Record, Released};
+use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Released};
 use crate::store::{Store, StoreError, WaitFor};
 
 /// A store that can vote on the leases of a quorum.
@@ -50,7 +50,7 @@ pub trait Voter: Store {
 #[derive(Clone, Debug)]
 pub struct Vote {
     /// The node's answer. A grant is that of this node alone.
-    pub answer: AcquireResult,
+    pub answer: Decision,
     /// How far back the node's memory goes.
     pub tenure: NodeUptime,
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::node::{Node, spawn};
 use super::tally::Tally;
 use super::{Quorum, Voter};
-use crate::model::{AcquireResult, Key, LevelId};
+use crate::model::{Decision, Key, LevelId};
 use crate::os::clock::{BootInstant, jitter};
 use crate::store::{Cx, ErrorKind, StoreError, WaitFor};
 
@@ -67,7 +67,7 @@ impl Quorum {
             node_wait.queued = tally
                 .votes
                 .iter()
-                .any(|(index, vote)| *index == node_wait.index && matches!(vote.answer, AcquireResult::Queued(_)));
+                .any(|(index, vote)| *index == node_wait.index && matches!(vote.answer, Decision::Queued { .. }));
         }
     }
 
