@@ -3,7 +3,8 @@
 //! By the id of a store, a client knows that it locks in the same store as the others.
 //! The id is the note of a pause of [`Key::store_id`]. So each store keeps it as it keeps pauses, and older versions do, too.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use crate::codes::FindingId;
 use crate::config::Setting;
@@ -11,8 +12,12 @@ use crate::config::settings::Settings;
 use crate::exit::{Code, ExitError};
 use crate::holder;
 use crate::model::{Key, Pause, Record};
+use crate::os::mutex::lock;
 use crate::store::diagnosis::Finding;
-use crate::store::{Cx, ErrorKind, OpenMode, Query, RefreshingStore, Store, StoreError};
+use crate::store::{Cx, ErrorKind, OpenMode, Query, RefreshingStore, Store, StoreError, parallel};
+
+/// After so many keys in a row have found a server unreachable, its other keys are left out.
+const MAX_FAILURES: usize = 3;
 
 /// What a store says about its id. Each node of a ring or a cluster has a copy.
 pub(crate) struct StoredId {
@@ -129,6 +134,31 @@ pub(crate) fn retry<T>(
     work: impl FnMut() -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     holder::retry_on(store, settings.store_timeout.value, work)
+}
+
+/// Calls `change` for each key, and returns the results in their order. Each change is retried while the store is unreachable.
+///
+/// A key that cannot be changed does not keep the others from being changed.
+pub(crate) fn change_each<T: Sync, R: Send>(
+    settings: &Settings,
+    store: &dyn Store,
+    keys: &[(Key, T)],
+    change: &(dyn Fn(&Key, &T) -> Result<R, StoreError> + Sync),
+) -> Vec<Result<R, StoreError>> {
+    let failures: Mutex<BTreeMap<Option<String>, Vec<StoreError>>> = Mutex::default();
+    let change = |(key, known): &(Key, T)| {
+        let server = store.connections().shard_of(key);
+        if let Some(error) = lock(&failures).get(&server).and_then(|errors| errors.get(MAX_FAILURES - 1)) {
+            return Err(error.clone());
+        }
+        let result = retry(settings, store, || change(key, known));
+        match &result {
+            Err(error) if error.is_temporary() => lock(&failures).entry(server).or_default().push(error.clone()),
+            _ => drop(lock(&failures).remove(&server)),
+        }
+        result
+    };
+    parallel::map(keys, store.connections().parallel_requests(), |_| 1, change)
 }
 
 /// Fails unless the store has the id that the user demands. Sends no request if there is none.

@@ -243,7 +243,7 @@ impl Guardian {
     }
 
     /// Closes the socket for sending. The guardian then stops the command, if there is one, and ends.
-    pub(super) fn hang_up(&self) {
+    fn hang_up(&self) {
         // Ignore the error: the guardian has closed its end already.
         let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Write);
     }

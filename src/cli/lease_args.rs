@@ -263,13 +263,13 @@ pub(crate) struct Guard {
 pub(super) const SHELL_STRING: &str = "shell_string";
 
 /// Returns `-x`, which asks for the default. As in flock, the last of `-s` and `-x` counts.
-pub(super) fn exclusive_option() -> Arg {
+fn exclusive_option() -> Arg {
     let flag = Arg::new("exclusive").short('x').short_alias('e').long("exclusive").action(ArgAction::SetTrue);
     flag.overrides_with_all(["exclusive", "shared"]).conflicts_with("slots").hide(true)
 }
 
 /// Returns `-c`.
-pub(super) fn command_option() -> Arg {
+fn command_option() -> Arg {
     Arg::new(SHELL_STRING)
         .short('c')
         .long("command")

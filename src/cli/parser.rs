@@ -169,7 +169,7 @@ pub(crate) fn expand(run: &mut Run, global: &mut Global) {
 }
 
 /// Fails if `--cron` is followed by a schedule, which would otherwise be taken for the key.
-pub(super) fn refuse_schedule_after_cron(args: &[OsString]) -> Result<(), ExitError> {
+fn refuse_schedule_after_cron(args: &[OsString]) -> Result<(), ExitError> {
     let own = args.split(|word| word == "--").next().unwrap_or_default();
     let Some(at) = own.iter().position(|word| word.as_encoded_bytes().starts_with(b"--cron")) else { return Ok(()) };
     let words: Vec<_> = own[at..].iter().map(|word| word.to_string_lossy()).collect();

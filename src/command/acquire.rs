@@ -25,11 +25,10 @@ use crate::model::{AcquireRequest, Refusal};
 use crate::os::clock::BootInstant;
 use crate::os::{forced_exit, sys};
 use crate::output;
-use crate::run::lease::outlived_run::Fate;
-use crate::run::lease::own_script::OwnScript;
+use crate::run::lease::enclosing::{self, Fate, OwnScript};
 use crate::run::lease::prepare::prepare;
-use crate::run::lease::stop::Stop;
-use crate::run::lease::{acquire, enclosing_run, obstacle, replace};
+use crate::run::lease::stop::{self, Stop};
+use crate::run::lease::{acquire, replace};
 use crate::run::lints;
 use crate::store::{Cx, OpenMode, Store};
 use crate::view::json::{SCHEMA, millis, rfc3339};
@@ -68,13 +67,13 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         let taken = TakenKey::find(taken, &options.key);
         let has_warned = keeper.as_ref().is_some_and(|keeper| keeper.warn_of_own_lease(&options.key, &taken.holders));
         let own_script = OwnScript::of_acquire(&taken, &options).filter(|_| !has_warned);
-        enclosing_run::start_wait(settings, &*store, &options.key, level, own_script)
+        enclosing::start_wait(settings, &*store, &options.key, level, own_script)
     };
     let (lease, is_new) = match wait::wait(claim, limit, &mut held, &mut events, &start_wait)?.conclude(&mut limit)? {
         Answer::Granted(lease) | Answer::Entered(lease, _) => (lease, true),
         Answer::Renewed(lease) => (lease, false),
         Answer::Obstructed(key, obstacle) => {
-            let skip = obstacle::skip(&obstacle, &options).ok_or_else(|| obstacle::lease_without_keeper(&key))?;
+            let skip = stop::skip_for_obstacle(&obstacle, &options).ok_or_else(|| stop::lease_without_keeper(&key))?;
             return Ok(skip.announce(&*store, limit.last_requests()));
         }
         Answer::Busy(taken) => {
@@ -175,7 +174,7 @@ fn open(
     acquire::check_mode(options, &*preparation.store)?;
     if let Some(lease) = enclosing.lease(preparation.store.identity(), &key) {
         let refuse = |refusal| Stop::Status(acquire::report_refusal(options, refusal).0);
-        match Fate::look(enclosing, &key, lease, &mut preparation)? {
+        match preparation.fate(enclosing, &key, lease)? {
             // The enclosing run holds the key until this process ends, so waiting would never succeed.
             Fate::Held => return Err(refuse(Refusal::TooDeep(0))),
             Fate::Lost => return Err(refuse(Refusal::Lost)),

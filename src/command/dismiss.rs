@@ -4,11 +4,12 @@
 
 use std::io::{self, IsTerminal};
 
+use super::paused_keys;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
 use crate::config::settings::Settings;
-use crate::connect;
+use crate::connect::{self, change_each};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::JobState;
@@ -17,9 +18,8 @@ use crate::output::{self, Level};
 use crate::store::{Cx, Edit, OpenMode, Scope, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
 use crate::view::lease_end::LeaseEnd;
-use crate::view::many_keys::change_each;
+use crate::view::messages;
 use crate::view::scan::Reader;
-use crate::view::{messages, paused_keys};
 
 /// The exit status if a name or a pattern has nothing to dismiss.
 const NOTHING: ExitStatus = ExitStatus::Code(1);

@@ -4,20 +4,27 @@ mod acquire;
 mod check;
 mod complete_keys;
 mod cron;
-mod default_store;
 mod dismiss;
 mod doctor;
 mod fence;
 mod forget;
 mod generate;
 mod guard;
+mod history;
+mod hosts;
+mod jobs;
+mod metrics;
+mod mix_ups;
 mod overdue;
 mod pause;
+mod paused_keys;
 mod prune;
 mod release;
 mod renew;
 mod resume;
+mod run;
 mod setup;
+mod status;
 mod unlock;
 mod wait;
 
@@ -33,11 +40,10 @@ use crate::exit::{Code, ExitError, ExitStatus, catch_bugs, report_error};
 use crate::job::Zone;
 use crate::os::{forced_exit, progress, zone_files};
 use crate::output::{self, Level, Stream, Verbosity, print};
-use crate::run::{self, lints};
+use crate::run::lints;
 use crate::scheduler::job_process;
 #[cfg(feature = "nfs")]
 use crate::store::nfs;
-use crate::view::{history, hosts, jobs, metrics, status};
 
 /// Runs the subcommand in `args` and returns the exit status of dlock.
 pub fn main(args: &[OsString]) -> ExitStatus {

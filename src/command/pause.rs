@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::default_store;
+use super::mix_ups;
+use super::paused_keys::{Selected, change_all, select};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config;
@@ -15,12 +16,11 @@ use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{self, pauses};
 use crate::model::{EventKind, Holder, Key, OwnerInfo, Pause, Record};
 use crate::os::clock::{self, BootInstant};
-use crate::run::lease::enclosing_run::surrounds_this_process;
+use crate::run::lease::enclosing::surrounds_this_process;
 use crate::store::{Cx, Edit, OpenMode, Scope, Store, StoreError};
 use crate::view::key_filter::{KeyFilter, ReadResult};
-use crate::view::paused_keys::{Selected, change_all, select};
+use crate::view::messages;
 use crate::view::scan::Reader;
-use crate::view::{messages, similar_key};
 
 /// The time between two reads of the keys that are still held.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
     let deadline = wait.map(|wait| BootInstant::now().after(wait.min(duration)));
     let info = config::operator(pause.note);
     let patterns: Vec<String> = names.iter().map(Key::to_string).collect();
-    default_store::demand_key(settings, &patterns, "key", is_worth_a_pause)?;
+    mix_ups::demand_key(settings, &patterns, "key", is_worth_a_pause)?;
     let store = connect::open(settings, OpenMode::Lock)?;
     let reader = Reader::new(settings, &*store);
     let mut since = connect::retry(settings, &*store, || store.clock(Cx::default()))?;
@@ -72,7 +72,7 @@ pub(super) fn pause(pause: args::Pause, settings: &Settings) -> Result<ExitStatu
         log_warn!(KeysHeld, "{} still held; a pause does not stop running commands", messages::held(&held));
     }
     result?;
-    similar_key::warn_of_typos(&*store, &names);
+    mix_ups::warn_of_typos(&*store, &names);
     match deadline {
         _ if !all_hold => Ok(super::resume::NOT_PAUSED),
         Some(deadline) => await_holders(settings, &*store, &names, deadline),

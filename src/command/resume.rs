@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::paused_keys::{self, KeyState, Selected, all, change_all, select};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_warn};
 use crate::config::settings::Settings;
@@ -15,9 +16,8 @@ use crate::exit::{ExitError, ExitStatus};
 use crate::holder::pauses;
 use crate::model::{Key, LeaseId, OwnerInfo, Pause, matches};
 use crate::store::{Cx, Edit, OpenMode, Store, StoreError};
-use crate::view::paused_keys::{KeyState, Selected, all, change_all, select};
+use crate::view::messages;
 use crate::view::scan::Reader;
-use crate::view::{lost_times, messages};
 
 /// The exit status if nothing was paused.
 pub(super) const NOT_PAUSED: ExitStatus = ExitStatus::Code(1);
@@ -48,7 +48,7 @@ pub(super) fn resume(resume: args::Resume, settings: &Settings) -> Result<ExitSt
             Err(error) => result = result.and(Err(error)),
         }
     }
-    lost_times::report(Reader::without_retry(&*store), &of_jobs);
+    paused_keys::report_lost_times(Reader::without_retry(&*store), &of_jobs);
     result.map_err(|error| StoreError {
         message: format!("{error}; some keys may still be paused, so run the command again"),
         ..error

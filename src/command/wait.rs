@@ -14,9 +14,9 @@ use crate::holder::wait::{self, Answer, Goal, TakenKey, TryResult, WaitLimit};
 use crate::holder::{LeaseSet, Timeouts, backoff};
 use crate::model::{Key, LevelId, Record, SkipReason, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::run::lease::own_script::OwnScript;
+use crate::run::lease::enclosing::{self, OwnScript};
 use crate::run::lease::prepare::prepare;
-use crate::run::lease::{enclosing_run, wait_progress};
+use crate::run::lease::wait_progress;
 use crate::store::{Cx, ErrorKind, OpenMode, Store, StoreError};
 use crate::view::follow::{Update, follow};
 use crate::view::key_filter::KeyFilter;
@@ -93,7 +93,7 @@ pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus,
 
 /// Returns a key whose holder waits for this process, so that the wait would never end.
 fn held_around(taken: &[TakenKey]) -> Option<&Key> {
-    taken.iter().find(|taken| enclosing_run::outlasts_this_process(&taken.holders)).map(|taken| &taken.key)
+    taken.iter().find(|taken| enclosing::outlasts_this_process(&taken.holders)).map(|taken| &taken.key)
 }
 
 /// Returns a key whose script has become this process, so that the wait would never end.

@@ -40,7 +40,7 @@ impl EnclosingLeases {
     pub(crate) const VARIABLE: &'static str = "DLOCK_HELD";
 
     /// The name of the variable with the processes.
-    pub(crate) const HOLDERS_VARIABLE: &'static str = "DLOCK_HELD_BY";
+    const HOLDERS_VARIABLE: &'static str = "DLOCK_HELD_BY";
 
     /// Reads the leases from the environment, without those of runs that are over.
     ///

@@ -54,7 +54,7 @@ pub(super) fn schedule(run: &args::Run) -> Option<&str> {
     run.schedule.as_deref().or_else(|| run.once_per.as_deref().and_then(expression_of))
 }
 
-pub(super) fn zone_flag(run: &args::Run) -> Option<Setting<String>> {
+fn zone_flag(run: &args::Run) -> Option<Setting<String>> {
     run.time_zone.clone().map(|value| Setting { value, from: Origin::Flag("--time-zone") })
 }
 

@@ -16,7 +16,7 @@ use crate::exit::ExitError;
 use crate::store::StoreUrl;
 
 /// The variables that name the store: by its URL or name, or by a file that holds the URL.
-pub(super) const URL_VARIABLE: &str = "DLOCK_STORE";
+const URL_VARIABLE: &str = "DLOCK_STORE";
 pub(super) const FILE_VARIABLE: &str = "DLOCK_STORE_FILE";
 
 /// The variable that marks an inherited store as the default one of a user: the user's id, a blank, and the store.

@@ -92,7 +92,7 @@ fn is_utc_without_file() -> bool {
 const LONGEST_ABBREVIATION: usize = 4;
 
 /// Returns the end of the error about the unknown zone `name`.
-pub(super) fn zone_hint(name: &str) -> String {
+fn zone_hint(name: &str) -> String {
     let hint = if name.contains(|letter: char| letter.is_ascii_digit()) { for_offset(name) } else { for_place(name) };
     hint.unwrap_or_else(|| "use a name such as 'Europe/Berlin' or 'UTC'".into())
 }

@@ -31,7 +31,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(1);
 const LAST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a shell may take from a release in its `EXIT` trap to its end. If it lives longer, no signal has caused the trap.
-pub(super) const TRAP_TIME: Duration = Duration::from_secs(5);
+const TRAP_TIME: Duration = Duration::from_secs(5);
 
 /// A process, the commands for which it waits, and those for which they wait.
 pub(super) struct Work {
@@ -367,12 +367,12 @@ impl Nested {
     }
 
     /// Returns whether a shell with a trap has run this command in the foreground.
-    pub(super) fn is_beside_trap(&self, command: WatchedProcess) -> bool {
+    fn is_beside_trap(&self, command: WatchedProcess) -> bool {
         self.0.iter().any(|wait| wait.command == command && wait.has_trap)
     }
 
     /// Adds the commands for which those in `commands` have waited, and those whose parents a signal may have ended.
-    pub(super) fn add_to(&self, commands: &mut Vec<WatchedProcess>, is_detached: impl Fn(WatchedProcess) -> bool) {
+    fn add_to(&self, commands: &mut Vec<WatchedProcess>, is_detached: impl Fn(WatchedProcess) -> bool) {
         for wait in &self.0 {
             let counts = match wait.parent_state() {
                 Parent::Running => commands.contains(&wait.parent),

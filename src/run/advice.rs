@@ -2,25 +2,24 @@
 
 use std::io::{self, IsTerminal};
 
-use super::{Plan, RunReport};
+use super::report::RunReport;
 use crate::codes::{MessageCode, log_warn};
 use crate::config::settings::Settings;
-use crate::model::{Key, Mode, SkipReason};
+use crate::model::{Key, SkipReason};
 use crate::output::{self, Level};
-use crate::store::Store;
 use crate::view::job_state::CATCH_UP;
 
 /// The options that ask for an explanation.
 #[derive(Clone, Copy)]
-pub(super) struct Manner {
-    pub(super) is_cron: bool,
-    pub(super) is_catch_up: bool,
+pub(crate) struct Manner {
+    pub(crate) is_cron: bool,
+    pub(crate) is_catch_up: bool,
 }
 
 /// Says why the run was skipped if `-q` has hidden that from a user who needs it.
 ///
 /// A terminal also learns what to do, if the run has reached its store.
-pub(super) fn explain_skip(manner: Manner, report: &RunReport, has_store: bool) {
+pub(crate) fn explain_skip(manner: Manner, report: &RunReport, has_store: bool) {
     let Some((reason, message)) = report.skip() else { return };
     let advises = (manner.is_cron || manner.is_catch_up || report.is_overdue) && io::stderr().is_terminal();
     if (advises || manner.is_catch_up) && !log::log_enabled!(Level::Warn) {
@@ -56,12 +55,6 @@ const fn remedy(reason: &SkipReason, may_catch_up: bool) -> Option<&'static str>
         | SkipReason::Removed
         | SkipReason::Other(_) => return None,
     })
-}
-
-/// Returns whether a user at a terminal may expect this run without a schedule to make up for a job.
-pub(super) fn may_be_meant_as_job(plan: &Plan, store: &dyn Store) -> bool {
-    let is_plain = plan.options.request.mode == Mode::Exclusive && plan.pool.is_none() && !plan.is_nested(store);
-    is_plain && log::log_enabled!(Level::Warn) && io::stderr().is_terminal()
 }
 
 pub(super) fn warn_of_plain_run(key: &Key) {

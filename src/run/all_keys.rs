@@ -6,14 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::confirm;
-use super::lease::outlived_run::Fate;
-use super::lease::own_script::OwnScript;
-use super::lease::stop::Stop;
+use super::lease::acquire;
+use super::lease::enclosing::{self, Fate, OwnScript};
+use super::lease::stop::{self, Stop};
 use super::lease::turn::{self, Turn};
-use super::lease::{acquire, enclosing_run, obstacle};
-use super::report::{self, RunReport};
-use super::requests::Requests;
+use super::report::{self, RunReport, report_loss};
 use crate::codes::{log_info, log_warn};
 use crate::config::settings::Settings;
 use crate::config::{EnclosingLeases, RequestOptions, RunOptions};
@@ -21,9 +18,9 @@ use crate::connect::retry;
 use crate::events::event_loop::EventLoop;
 use crate::exit::ExitError;
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
-use crate::holder::{Lease, LeaseSet};
-use crate::model::{BuildState, Key, Obstacle, Record, Refusal, Waiter};
-use crate::store::{Store, StoreError};
+use crate::holder::{Lease, LeaseSet, REQUEST_TIMEOUT};
+use crate::model::{AcquireRequest, BuildState, Decision, Key, Obstacle, Record, Refusal, Terms, Waiter};
+use crate::store::{Cx, Store, StoreError};
 
 /// The keys to acquire, from where, and how long to wait.
 pub(super) struct Acquisition<'a> {
@@ -113,7 +110,7 @@ impl Acquisition<'_> {
             return Ok(Round::Granted);
         }
         keep(leases, self.events)?;
-        Ok(confirm::min_hold(plan, self.settings, leases)?.map_or(Round::Granted, Round::Lost))
+        Ok(confirm_min_hold(plan, self.settings, leases)?.map_or(Round::Granted, Round::Lost))
     }
 
     /// Gives up if a newer build waits for a further key that this one has just got. It cannot wait for the main key yet.
@@ -154,9 +151,9 @@ impl Acquisition<'_> {
 
     fn skip(&self, obstacle: &Obstacle, options: &RequestOptions) -> Stop {
         let option = if self.plan.once_per.is_some() { "--once-per" } else { "--schedule" };
-        match obstacle::skip(obstacle, options) {
+        match stop::skip_for_obstacle(obstacle, options) {
             Some(skip) => skip.into(),
-            None => obstacle::job_inside_lease(&options.key, option).into(),
+            None => stop::job_inside_lease(&options.key, option).into(),
         }
     }
 
@@ -179,8 +176,7 @@ impl Acquisition<'_> {
             if options.requester.terms.nested {
                 return turn::start_wait(store, &taken, &request);
             }
-            let progress =
-                enclosing_run::start_wait(settings, &**store, key, level, OwnScript::of_run(&taken, &options))?;
+            let progress = enclosing::start_wait(settings, &**store, key, level, OwnScript::of_run(&taken, &options))?;
             Some(turn::add_notice(progress, store, &taken, &request))
         };
         let ended = wait::wait(claim, *self.limit, leases, self.events, &start_wait)?;
@@ -283,4 +279,122 @@ impl Acquisition<'_> {
         log_info!(Acquired, "acquired '{}' with fencing token {}", lease.key(), lease.fence());
         Ok(Waited::Lease(lease))
     }
+}
+
+// Makes the request of a run for each of its keys.
+
+/// All that the requests of a run depend on.
+pub(super) struct Requests<'a> {
+    pub(super) plan: &'a RunOptions,
+    pub(super) enclosing: &'a EnclosingLeases,
+    pub(super) store: &'a dyn Store,
+}
+
+impl Requests<'_> {
+    /// Returns the options of the run for one of its keys.
+    pub(super) fn options_for(&self, key: &Key) -> RequestOptions {
+        let main = &self.plan.request.key;
+        let mut options = RequestOptions { key: key.clone(), ..self.plan.request.clone() };
+        let info = &mut options.requester;
+        if let Some(lease) = self.enclosing.lease(self.store.identity(), key) {
+            // The enclosing run has entered for the owner.
+            info.terms.owner = None;
+            info.terms.nested = true;
+            info.terms.inside = self.enclosing.levels(lease);
+            options.is_in_script = self.enclosing.is_of_script(lease);
+        }
+        if key == main && tentative_number(self.plan).is_some() {
+            info.terms.tentative = true;
+        }
+        if self.plan.also.contains(key) {
+            // The run is no attempt of this key's job, and its build number does not count here: others may use the key, too.
+            info.is_resource = true;
+            if info.is_scheduled {
+                info.is_scheduled = false;
+                info.job_of = Some(main.clone());
+            }
+            info.build_of = info.terms.sequence.take().map(|number| (main.clone(), number));
+        }
+        options
+    }
+
+    /// Returns the request of the run for a new lease, or for that of an enclosing run.
+    pub(super) fn request(&self, options: &RequestOptions) -> Result<AcquireRequest, ExitError> {
+        let request = acquire::new_request(options, self.store)?;
+        let lease = self.enclosing.lease(self.store.identity(), &options.key).unwrap_or(request.lease);
+        Ok(AcquireRequest { lease, max_reentry: self.plan.max_reentry, attended: true, ..request })
+    }
+}
+
+// Sets what counts for a key only once a run has all its keys: the minimum hold time and the build number.
+//
+// Neither may count if dlock gives up or is killed while it waits for a further key. A re-entry sets them. Only the release
+// of the whole run, without a command, takes them back.
+
+/// Returns the build number of a run that takes a further key after its main key.
+fn tentative_number(plan: &RunOptions) -> Option<u64> {
+    if plan.also.iter().all(|further| *further <= plan.request.key) {
+        return None;
+    }
+    plan.request.requester.terms.sequence
+}
+
+/// Sets the minimum hold time of all keys but the last one, whose request has set it. Returns a key that is lost.
+fn confirm_min_hold(plan: &RunOptions, settings: &Settings, leases: &LeaseSet) -> Result<Option<Key>, ExitError> {
+    let store = &**leases.store();
+    let last = plan.keys().pop();
+    for lease in leases.iter().filter(|lease| Some(lease.key()) != last) {
+        let entry = entry(plan, Terms::default(), store, lease)?;
+        if !enter_and_leave(settings, store, lease.key(), &entry)? {
+            return Ok(Some(lease.key().clone()));
+        }
+    }
+    Ok(None)
+}
+
+/// Lets a tentative build number count. Ends the run if the store refuses that.
+pub(super) fn confirm_build_number(
+    plan: &RunOptions,
+    settings: &Settings,
+    leases: &LeaseSet,
+    report: &mut RunReport,
+) -> Result<(), Stop> {
+    let Some(number) = tentative_number(plan) else { return Ok(()) };
+    let store = &**leases.store();
+    let key = &plan.request.key;
+    let terms = Terms { sequence: Some(number), ..Terms::default() };
+    let entry = AcquireRequest { min_hold: Duration::ZERO, ..entry(plan, terms, store, &leases[key])? };
+    if enter_and_leave(settings, store, key, &entry)? {
+        return Ok(());
+    }
+    // With `--slots`, a newer build may have started beside this one.
+    let record = retry(settings, store, || store.inspect_head(key))?;
+    let newer = record.and_then(|record| record.obstacle(&entry));
+    match newer.and_then(|newer| stop::skip_for_obstacle(&newer, &plan.request)) {
+        Some(skip) => Err(skip.into()),
+        None => Err(report_loss(key, report)),
+    }
+}
+
+/// Returns the request for a re-entry with these terms in place of those of the run.
+fn entry(plan: &RunOptions, terms: Terms, store: &dyn Store, lease: &Lease) -> Result<AcquireRequest, ExitError> {
+    let mut options = plan.request.clone();
+    options.requester.terms = terms;
+    let request = acquire::new_request(&options, store)?;
+    Ok(AcquireRequest { lease: lease.id(), max_reentry: u32::MAX, if_fence: None, attended: true, ..request })
+}
+
+/// Returns `false` if the store refuses the re-entry.
+fn enter_and_leave(
+    settings: &Settings,
+    store: &dyn Store,
+    key: &Key,
+    entry: &AcquireRequest,
+) -> Result<bool, StoreError> {
+    let Decision::Granted { .. } = retry(settings, store, || store.acquire(Cx::within(REQUEST_TIMEOUT), key, entry))?
+    else {
+        return Ok(false);
+    };
+    retry(settings, store, || store.release(Cx::within(REQUEST_TIMEOUT), key, entry.level, None))?;
+    Ok(true)
 }

@@ -5,8 +5,9 @@ use nix::sys::signal::Signal;
 
 use super::lease::acquire;
 use super::overlap::Overlap;
+use super::program;
 use super::report::{self, RunReport};
-use super::{Run, Supervision, start_error};
+use super::steps::{Run, Supervision};
 use crate::child::{Awaited, Outcome, Policy, StopReason, Supervisor, Work};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::RunOptions;
@@ -101,7 +102,7 @@ impl Run<'_> {
 /// A command that dlock stopped counts as failed, even if it exited with 0.
 fn command_exit(plan: &RunOptions, outcome: &Outcome, fault: Option<Code>, stopped: bool) -> Option<CommandExit> {
     if !outcome.started {
-        let (code, _) = start_error::explain(&plan.program.name, Errno::from_raw(outcome.failed?));
+        let (code, _) = program::explain(&plan.program.name, Errno::from_raw(outcome.failed?));
         return Some(CommandExit { exit: Some(code.number().into()), is_not_started: true, ..CommandExit::default() });
     }
     let cut_off = fault.or(outcome.verdict.as_ref().map(stop_code)).map(|code| code.number().into());
@@ -182,11 +183,11 @@ fn conclude(plan: &RunOptions, outcome: &Outcome, lost: Option<&Key>, report: &m
         return stop_code(verdict).into();
     }
     if outcome.failed.is_none() && matches!(outcome.status, Some(Status::Exited(127))) {
-        start_error::warn_of_line_ends(&plan.program.name);
+        program::warn_of_line_ends(&plan.program.name);
     }
     match (outcome.failed, outcome.status) {
         (Some(errno), _) => {
-            let (code, message) = start_error::explain(&plan.program.name, Errno::from_raw(errno));
+            let (code, message) = program::explain(&plan.program.name, Errno::from_raw(errno));
             fail(code.into(), report::Outcome::Error, message);
             code.into()
         }

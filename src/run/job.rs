@@ -3,10 +3,14 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::libc;
+use nix::sys::stat::{fstat, stat};
+use rustix::fs::{AtFlags, StatxFlags, StatxTimestamp, statx};
+
 use super::job_messages::JobMessages;
-use super::lease::skip::{Skip, Trace};
-use super::lease::stop::Stop;
-use super::{RunReport, confirm};
+use super::lease::stop::{Skip, Stop, Trace};
+use super::report::{self, RunReport};
 use crate::child::Environment;
 use crate::codes::log_info;
 use crate::config::{RequestOptions, RunOptions};
@@ -16,7 +20,7 @@ use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Finding, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, Writes,
     programs,
 };
-use crate::model::{CommandExit, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
+use crate::model::{CommandExit, HostTime, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
 use crate::store::{Cx, Edit, Inspected, Store, StoreError};
 
 /// How long a run may take to take back an attempt whose command does not start.
@@ -264,7 +268,7 @@ impl Job {
         let key = self.key.clone();
         let request = move |store: &dyn Store, cx: Cx| store.edit(cx, &key, &Edit::NoteJob(note.clone()));
         if !holder::send_briefly(lease.store(), lease.ttl(), options.limits.store, request)?.has_effect {
-            return Err(confirm::report_loss(&self.key, report));
+            return Err(report::report_loss(&self.key, report));
         }
         self.messages().report_missed_times(start);
         check().inspect_err(|_| take_back(lease, start))?;
@@ -305,4 +309,39 @@ fn take_back(lease: &Lease, start: &Start) {
             lease.key()
         );
     }
+}
+
+// Finds out whether the shell has just emptied the file for the output of dlock, as `>FILE` does.
+
+/// For how many seconds a file counts as just emptied.
+const JUST_NOW: i64 = 60;
+
+/// Examines stdout. This has to happen before dlock prints anything.
+pub(super) fn find_emptied_file() -> Option<EmptiedFile> {
+    let file = fstat(io::stdout()).ok()?;
+    let flags = OFlag::from_bits_retain(fcntl(io::stdout(), FcntlArg::F_GETFL).ok()?);
+    let is_empty_file = file.st_mode & libc::S_IFMT == libc::S_IFREG && file.st_size == 0 && file.st_nlink > 0;
+    if !is_empty_file || flags.contains(OFlag::O_APPEND) {
+        return None;
+    }
+    // The kernel dates this directory by the same clock as the file.
+    if stat("/proc/self").is_ok_and(|process| process.st_mtime - file.st_mtime >= JUST_NOW) {
+        return None;
+    }
+    let has_stderr = fstat(io::stderr()).is_ok_and(|other| (other.st_dev, other.st_ino) == (file.st_dev, file.st_ino));
+    Some(EmptiedFile { created: creation_of_stdout()?, has_stderr })
+}
+
+/// Returns when the file was created, or `None` if the shell has just done that, or if the file system does not tell.
+fn creation_of_stdout() -> Option<HostTime> {
+    let file = statx(io::stdout(), "", AtFlags::EMPTY_PATH, StatxFlags::BTIME | StatxFlags::MTIME).ok()?;
+    if !StatxFlags::from_bits_retain(file.stx_mask).contains(StatxFlags::BTIME) {
+        return None;
+    }
+    let created = timestamp(file.stx_btime)?;
+    (created < timestamp(file.stx_mtime)?).then_some(created)
+}
+
+fn timestamp(time: StatxTimestamp) -> Option<HostTime> {
+    Some(HostTime::default().after(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec)))
 }

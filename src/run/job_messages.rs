@@ -1,6 +1,6 @@
 //! Puts the verdicts and the warnings of a job into words.
 
-use super::lease::skip::Skip;
+use super::lease::stop::Skip;
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};

@@ -1,8 +1,7 @@
 //! Lets a run with `--cron` end quietly if the store is down while its job could not start anyway.
 
-use super::Plan;
-use super::lease::skip::Skip;
-use super::lease::stop::Stop;
+use super::lease::stop::{Skip, Stop};
+use super::plan::Plan;
 use crate::codes::MessageCode;
 use crate::config::RequestOptions;
 use crate::exit::{Code, ExitError};
@@ -11,7 +10,7 @@ use crate::job::Line;
 use crate::model::{HostTime, SkipReason};
 
 /// What tells, without the store, whether a run is within the window of `--start-within`.
-pub(super) struct Window {
+pub(crate) struct Window {
     request: RequestOptions,
     line: Line,
     began: HostTime,
@@ -19,13 +18,13 @@ pub(super) struct Window {
 
 impl Window {
     /// Returns `None` if the run is no job.
-    pub(super) fn of(plan: &Plan) -> Option<Self> {
+    pub(crate) fn of(plan: &Plan) -> Option<Self> {
         let line = plan.job.as_ref()?.line.clone();
         Some(Self { request: plan.options.request.clone(), line, began: host_time() })
     }
 
     /// Turns an unreachable store into a skipped run, if the window has been closed during the whole run.
-    pub(super) fn excuse(self, error: ExitError) -> Stop {
+    pub(crate) fn excuse(self, error: ExitError) -> Stop {
         if error.code != Code::Unreachable || !self.line.is_outside_window(self.began..host_time()) {
             return error.into();
         }

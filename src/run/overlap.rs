@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use super::RunReport;
+use super::report::RunReport;
 use crate::child::Supervisor;
 use crate::codes::{log_error, log_warn};
 use crate::events::event::Event;

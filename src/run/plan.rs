@@ -1,11 +1,12 @@
 //! The first step of a run: resolves its arguments. It finds their errors before dlock opens a store or starts a process.
 
-use super::job::{Job, JobOptions};
-use super::lease::outlived_run::Fate;
-use super::lease::{obstacle, own_script, replace};
+use super::job::{self, Job, JobOptions};
+use super::lease::enclosing::{self, Fate};
+use super::lease::{replace, stop};
 use super::overlap::OnRelease;
 use super::pool::KeyPool;
-use super::{RunReport, advice, emptied_file, lints};
+use super::report::RunReport;
+use super::{advice, lints};
 use crate::child::Environment;
 use crate::cli::args;
 use crate::config::lints::Lint;
@@ -46,7 +47,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Resolves the arguments of `dlock run`.
-    pub(super) fn read(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<Self, ExitError> {
+    pub(crate) fn read(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<Self, ExitError> {
         Self::resolve(args, Some(global), Settings::from_args(global)?, report)
     }
 
@@ -95,7 +96,7 @@ impl Plan {
             },
             is_catch_up: args.catch_up,
             is_dry_run: args.dry_run,
-            emptied_file: if args.dry_run { None } else { emptied_file::find() },
+            emptied_file: if args.dry_run { None } else { job::find_emptied_file() },
             done_code: args.done_exit_code,
             retry_after,
         });
@@ -177,7 +178,7 @@ impl Plan {
     /// Lets the run enter the lease that its script holds on `key`. Fails if the run is the job of that key.
     pub(super) fn join_script(&mut self, store: &dyn Store, key: &Key, lease: LeaseId) -> Result<(), ExitError> {
         if let Some(option) = self.job_option().filter(|_| *key == self.options.request.key) {
-            return Err(obstacle::job_inside_script(key, option));
+            return Err(stop::job_inside_script(key, option));
         }
         self.enclosing.add_script(store.identity(), key, lease);
         Ok(())
@@ -193,7 +194,7 @@ impl Plan {
         if let Some(lease) = self.enclosing.named() {
             let (keys, terms) = (self.keys(), &self.options.request.requester.terms);
             if let Some(key) =
-                retry(&self.settings, store, || own_script::key_of(store, Cx::default(), &keys, lease, terms))?
+                retry(&self.settings, store, || enclosing::key_of(store, Cx::default(), &keys, lease, terms))?
             {
                 self.join_script(store, &key, lease)?;
             }

@@ -5,11 +5,10 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::Arc;
 
 use super::all_keys::{Acquisition, Waited};
-use super::lease::own_script::OwnScript;
-use super::lease::skip::Skip;
-use super::lease::stop::Stop;
+use super::lease::enclosing::{self, OwnScript};
+use super::lease::stop::{Skip, Stop};
 use super::lease::turn::{self, Turn};
-use super::lease::{acquire, enclosing_run, wait_progress};
+use super::lease::{acquire, wait_progress};
 use crate::cli::args;
 use crate::config;
 use crate::connect::open_store;
@@ -73,7 +72,7 @@ impl KeyPool {
             }
             let options = &run.plan.request;
             let is_endless = |taken: &TakenKey| {
-                enclosing_run::way_out(&taken.holders).is_some()
+                enclosing::way_out(&taken.holders).is_some()
                     || OwnScript::of_run(taken, options).is_some_and(|script| script.is_endless())
             };
             let scripts: Vec<_> = taken.iter().filter_map(|taken| OwnScript::of_run(taken, options)).collect();
@@ -153,5 +152,5 @@ fn first_turn<'a>(
 
 /// Returns how to get a key if an enclosing run holds all of them, so that a wait would never end.
 fn way_out(taken: &[TakenKey]) -> Option<&'static str> {
-    taken.iter().map(|taken| enclosing_run::way_out(&taken.holders)).reduce(Option::and)?
+    taken.iter().map(|taken| enclosing::way_out(&taken.holders)).reduce(Option::and)?
 }

@@ -233,7 +233,7 @@ const SHELLS: [&str; 3] = ["bash", "dash", "sh"];
 /// Returns the file of a shell that may be asked.
 ///
 /// The crontab may come from another user, who must not choose the program. A script could ignore the option.
-pub(super) fn find_shell(shell: &OsStr) -> Option<PathBuf> {
+fn find_shell(shell: &OsStr) -> Option<PathBuf> {
     let is_known = |path: &Path| SHELLS.iter().any(|name| path.ends_with(name));
     let path = Search::with(|_| None).find(shell).filter(|path| is_known(path))?;
     let real = path.canonicalize().ok().filter(|real| is_known(real) || real.ends_with("busybox"))?;
@@ -242,7 +242,7 @@ pub(super) fn find_shell(shell: &OsStr) -> Option<PathBuf> {
 }
 
 /// Returns whether the `shell` can parse a `text`.
-pub(super) fn shell_accepts(shell: &Path, text: &OsStr) -> io::Result<bool> {
+fn shell_accepts(shell: &Path, text: &OsStr) -> io::Result<bool> {
     // Both the list of processes and the message of the shell would show a secret in the text.
     let mut command = Command::new(shell);
     command.arg("-n").env_clear().stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());

@@ -16,14 +16,14 @@ use nix::unistd::{Pid, setsid};
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text::{self, Sender, Text};
+use super::fork;
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
 use super::notification::{HostsNotice, Notification, Subject};
 use super::runs::set_variables;
-use super::{fork, records};
 use crate::codes::log_error;
 use crate::config;
-use crate::connect::retry;
+use crate::connect::{change_each, retry};
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{HostGroup, JobState, Message, Sent, Shortage};
@@ -32,7 +32,6 @@ use crate::os::signal;
 use crate::output;
 use crate::run::lease::acquire::{effective_ttl, hidden_request, new_id};
 use crate::store::{Cx, Edit, Store, StoreError};
-use crate::view::many_keys::change_each;
 use crate::view::messages;
 
 /// How long the lock lasts. Nothing renews it.
@@ -99,7 +98,7 @@ pub(super) fn start(
         let is_shared = is_about_hosts || !notification.messages().is_empty();
         let shared = (options.may_log_in && is_shared).then(|| {
             log::set_max_level(log::LevelFilter::Error);
-            records::with_store(&jobs.settings, |store| sending.send_once(store))
+            fork::with_store(&jobs.settings, |store| sending.send_once(store))
         });
         let has_store_failed = matches!(shared, Some(Err(_)));
         let delivery = match shared {
@@ -202,7 +201,7 @@ impl<'a> Sending<'a> {
     fn send_about_hosts(&mut self, store: &dyn Store, notice: &HostsNotice) -> Result<Delivery, StoreError> {
         let HostsNotice { group, lock, message } = notice;
         let keys = [Key::of_hosts(group), lock.clone()];
-        let (mut records, clocks) = retry(&self.jobs.settings, store, || records::read(store, &keys))?;
+        let (mut records, clocks) = retry(&self.jobs.settings, store, || fork::read_records(store, &keys))?;
         let now = clocks.store;
         let sent = records.remove(1).map_or_default(|record| Shortage::stored(&record, now));
         let Some(group) = HostGroup::of(&records.remove(0)?, now).filter(|group| message.is_needed(group, sent)) else {
@@ -228,8 +227,8 @@ impl<'a> Sending<'a> {
     fn review(&self, store: &dyn Store) -> Result<Review, StoreError> {
         let mut review = Review::default();
         let mut messages = self.notification.messages().iter().enumerate();
-        for keys in self.notification.keys.chunks(records::KEYS_AT_ONCE) {
-            let (records, clocks) = retry(&self.jobs.settings, store, || records::read(store, keys))?;
+        for keys in self.notification.keys.chunks(fork::KEYS_AT_ONCE) {
+            let (records, clocks) = retry(&self.jobs.settings, store, || fork::read_records(store, keys))?;
             review.at = Some(clocks.store);
             for (record, (index, message)) in records.iter().zip(&mut messages) {
                 let Ok(record) = record else { continue };
@@ -280,7 +279,7 @@ impl<'a> Sending<'a> {
 // Runs an alarm command or a recovery command once, with its text and its variables.
 
 /// How long the command may run.
-pub(super) const MAX_RUN: Duration = Duration::from_secs(60);
+const MAX_RUN: Duration = Duration::from_secs(60);
 
 /// One run of a command, with its output.
 pub(super) struct AlarmCommand {

@@ -19,7 +19,7 @@ use crate::job::{
 use crate::model::{Fence, Key, OwnerInfo};
 use crate::output;
 use crate::view::history::outcome_of;
-use crate::view::host_groups::headcount;
+use crate::view::hosts::headcount;
 use crate::view::job_state::LastAttempt;
 use crate::view::messages::{self, MAX_NAMES, names, quote};
 

@@ -335,7 +335,7 @@ impl Outbox {
     }
 
     /// Returns whether an unsent alarm tells that this job is overdue.
-    pub(super) fn has_alarm_for(&self, key: &Key) -> bool {
+    fn has_alarm_for(&self, key: &Key) -> bool {
         let mut all = self.0.iter().map(|pending| &pending.notification);
         all.any(|it| !it.is_recovery && !it.messages().is_empty() && it.keys.contains(key))
     }

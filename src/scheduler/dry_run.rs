@@ -9,7 +9,7 @@ use super::file::CrontabFile;
 use super::jobs::{ALARM, HostsLine, Job, Jobs, RECOVERY};
 use super::outage::about_record;
 use super::reader::{self, Reading};
-use super::{advice, records, user_column};
+use super::{advice, fork, user_column};
 use crate::child::Program;
 use crate::cli::args;
 use crate::connect::{open, retry};
@@ -93,9 +93,9 @@ fn ask_store(jobs: &Jobs, store: &dyn Store) -> Result<Table, ExitError> {
         FileBackend::check_rights(directory)?;
     }
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
-    for part in jobs.all.chunks(records::KEYS_AT_ONCE) {
+    for part in jobs.all.chunks(fork::KEYS_AT_ONCE) {
         let keys: Vec<Key> = part.iter().map(|job| job.key.clone()).collect();
-        let (records, clocks) = retry(settings, store, || records::read(store, &keys))?;
+        let (records, clocks) = retry(settings, store, || fork::read_records(store, &keys))?;
         for (job, record) in part.iter().zip(records) {
             table.push(row(job, &record.map_err(|error| about_record(&job.key, error))?, clocks));
         }

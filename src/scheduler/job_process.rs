@@ -20,10 +20,10 @@ use nix::unistd::{dup2_stdin, setsid};
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text;
+use super::fork::check_store;
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs, Purpose};
 use super::outage::Fault;
-use super::records::check_store;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
 use crate::config;
@@ -276,7 +276,7 @@ impl JobProcess {
 // A script may count its own copies with `pgrep -f`, so the label has no word of the command.
 
 /// The variable that tells a run that a loop has started it.
-pub(super) const MARKER: &str = "DLOCK_CRON_CHANNEL";
+const MARKER: &str = "DLOCK_CRON_CHANNEL";
 
 /// The fewest bytes that a script would search for.
 const SHORTEST_WORD: usize = 3;

@@ -5,7 +5,7 @@
 //! - A [`probe`] reads the records of the jobs that need a look or a poll, over one connection, and stores new schedules.
 //! - A [`job_process`] is a `dlock run --schedule` for one job that the probe has found due. It needs no loop once its command runs.
 //! - An [`alarm_process`] runs the command of `DLOCK_ALARM` or `DLOCK_RECOVERY` once.
-//! - A [`report_process`] tells the store that the loop is alive, and counts the hosts of `DLOCK_HOSTS`.
+//! - The process of the [`reporter`] tells the store that the loop is alive, and counts the hosts of `DLOCK_HOSTS`.
 
 pub(crate) mod add_names;
 mod advice;
@@ -13,7 +13,6 @@ mod alarm_process;
 mod alarm_text;
 mod alarms;
 pub(crate) mod by_hand;
-mod competitors;
 pub(crate) mod dry_run;
 pub(crate) mod file;
 mod fork;
@@ -27,9 +26,7 @@ mod pace;
 mod probe;
 mod probes;
 mod reader;
-mod records;
 mod reload;
-mod report_process;
 mod reporter;
 mod runs;
 mod state;

@@ -4,22 +4,21 @@
 //! just before the loop starts that job. Then it ends, and with it all connections.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use std::{io, thread};
 
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text::{self, Text};
-use super::competitors;
-use super::fork::{self, Parent};
+use super::fork::{self, KEYS_AT_ONCE, Parent, read_records, with_store};
 use super::jobs::{Job, Jobs};
 use super::outage::{Fault, about_record};
-use super::records::{KEYS_AT_ONCE, read, with_store};
 use crate::codes::{MessageCode, log_error, log_info};
 use crate::connect::retry;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{Agenda, Clocks, Finding, JobState, Look, Notice, Poll, Polled, Poller, Repairs};
-use crate::model::{HostTime, Key, MarkName, Record, Schedule};
+use crate::model::{HostTime, Key, MarkName, Record, RefusedRun, Schedule, SkipReason};
 use crate::os::clock::jitter;
 use crate::output::{self, Level, tell};
 use crate::store::{Cx, Edit, ErrorKind, Store, StoreError};
@@ -149,7 +148,7 @@ impl<'a> Reading<'a> {
         let mut postponed = Vec::new();
         for part in questions.chunks(KEYS_AT_ONCE) {
             let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
-            let read = || read(store, &keys);
+            let read = || read_records(store, &keys);
             let (records, clocks) = if health.is_outage { read()? } else { retry(&jobs.settings, store, read)? };
             log::set_max_level(level);
             parent.send(&Answer::Connected);
@@ -174,7 +173,7 @@ impl<'a> Reading<'a> {
     /// This only saves runs. So a record that cannot be read gets its run, which reports the error.
     fn read_again(self, questions: &[Question]) {
         while let Some(ProbeRequest::ReadAgain(keys)) = self.parent.receive() {
-            let found = read(self.store, &keys).ok();
+            let found = read_records(self.store, &keys).ok();
             for (index, key) in keys.into_iter().enumerate() {
                 let look = found.as_ref().and_then(|(records, clocks)| {
                     let Question { job, agenda, .. } = questions.iter().find(|question| question.job.key == key)?;
@@ -253,7 +252,7 @@ impl<'a> Inspection<'a> {
         let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
         if let Some(look) = &mut look {
             // After an error, the planned run reports it.
-            look.give_way_if(|| competitors::are_waiting(store, job, jobs).unwrap_or(true));
+            look.give_way_if(|| are_waiting(store, job, jobs).unwrap_or(true));
         }
         let stored = record.schedule.clone();
         let has_paused_key = job.also.iter().any(|key| paused.contains(key));
@@ -307,7 +306,7 @@ impl<'a> Inspection<'a> {
 // Logs what a look has found besides its work: a changed schedule, another job of the same name, and the times that get no run.
 
 /// Logs that the schedule of a job has replaced the `stored` one, unless both have the same times.
-pub(super) fn log_change(job: &Job, stored: &Schedule, look: Option<&Look>) {
+fn log_change(job: &Job, stored: &Schedule, look: Option<&Look>) {
     let calendar = &job.timetable().calendar;
     if calendar.equals(stored) {
         return;
@@ -328,7 +327,7 @@ pub(super) fn log_change(job: &Job, stored: &Schedule, look: Option<&Look>) {
 }
 
 /// Logs that a `host` has run another command under the name of a job. No alarm tells of that, so `-q` does not hide it.
-pub(super) fn log_namesake(job: &Job, host: &str) {
+fn log_namesake(job: &Job, host: &str) {
     let message = format!(
         "'{}' has run on {host} with another program or directory, and each time gets only one of the two commands; \
          unless an edit has yet to reach all hosts, give each job a name of its own, or each crontab its own 'prefix' in \
@@ -344,7 +343,7 @@ fn next_run(job: &Job, look: &Look) -> String {
 }
 
 /// Logs a look whose writes are made.
-pub(super) fn log_look(job: &Job, look: &Look) {
+fn log_look(job: &Job, look: &Look) {
     let key = &job.key;
     let calendar = &job.timetable().calendar;
     let next_run = next_run(job, look);
@@ -386,4 +385,31 @@ pub(super) fn log_look(job: &Job, look: &Look) {
             }
         }
     }
+}
+
+// Finds the runs outside of this crontab that wait for a key of a job. They ask only at the start of a minute, so a job that
+// starts again as soon as its run ends would keep them out.
+//
+// A record keeps one refusal for each host. So a refusal of the job itself can hide a run on the same host.
+
+/// For how long after its refusal a run counts as waiting. A loop asks each minute.
+const WAITING: Duration = Duration::from_secs(70);
+
+/// Returns whether a key of a `job` has just refused a run that is none of the `jobs`.
+fn are_waiting(store: &dyn Store, job: &Job, jobs: &Jobs) -> Result<bool, StoreError> {
+    for record in store.inspect_all(&job.keys())? {
+        let Some(record) = record? else { continue };
+        let is_waiting =
+            |run: &&RefusedRun| run.skip_reason() == SkipReason::Held && store.now().since(run.at) < WAITING;
+        let mut waiting = record.refused_runs().iter().filter(is_waiting);
+        if waiting.any(|run| !is_of_crontab(run, &record.key, jobs)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn is_of_crontab(run: &RefusedRun, refused_at: &Key, jobs: &Jobs) -> bool {
+    let key = if run.info.is_scheduled { Some(refused_at) } else { run.info.job_of.as_ref() };
+    jobs.all.iter().any(|job| Some(&job.key) == key)
 }

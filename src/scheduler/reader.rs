@@ -329,7 +329,7 @@ pub(super) struct Lints(Vec<Remark>);
 
 impl Lints {
     /// Notes the lints for a job, with those that `dlock run` has `found`.
-    pub(super) fn check_job(&mut self, entry: &Entry, run: &args::Run, found: Vec<Lint>) {
+    fn check_job(&mut self, entry: &Entry, run: &args::Run, found: Vec<Lint>) {
         let command = entry.command.as_encoded_bytes().trim_ascii_end();
         // A run finds this typo only for /bin/sh.
         if memmem::find(command, b" &2>").is_some() && found.iter().all(|lint| lint.code != MessageCode::OddCommand) {
@@ -354,7 +354,7 @@ impl Lints {
     }
 
     /// Notes a job whose window has no room for its second attempt.
-    pub(super) fn check_retries(&mut self, entry: &Entry, rule: &Rule, retry_after: Option<Duration>) {
+    fn check_retries(&mut self, entry: &Entry, rule: &Rule, retry_after: Option<Duration>) {
         let Rule::Scheduled(timetable) = rule else { return };
         let window = timetable.limits.start_within();
         if timetable.limits.attempts > Some(1) && window.is_some() && retry_after >= window {
@@ -363,7 +363,7 @@ impl Lints {
     }
 
     /// Notes a job that has a `setting` for its alarm, but no alarm.
-    pub(super) fn note_idle(&mut self, entry: &Entry, setting: &str) {
+    fn note_idle(&mut self, entry: &Entry, setting: &str) {
         self.add(entry.name_line, format!("{setting} has no effect without an alarm; set {ALARM} above the job"));
     }
 

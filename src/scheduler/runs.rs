@@ -112,7 +112,7 @@ impl Runs {
     }
 
     /// Ends the processes that have not started their commands.
-    pub(super) fn halt(&mut self) {
+    fn halt(&mut self) {
         for channel in self.0.iter().filter_map(|process| process.channel.as_ref()) {
             // This fails only if the process has ended.
             let _ = channel::send(channel, &Halt, &[]);

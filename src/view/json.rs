@@ -133,7 +133,7 @@ pub(crate) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     object
 }
 
-pub(crate) fn waiter_json(waiter: &Waiter, now: Timestamp) -> Value {
+fn waiter_json(waiter: &Waiter, now: Timestamp) -> Value {
     let mut object = json!({
         "lease": waiter.lease.short(),
         "mode": mode(waiter.mode),

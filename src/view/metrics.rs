@@ -1,4 +1,4 @@
-//! `dlock metrics`: prints metrics of all keys for a monitoring system.
+//! Prints the metrics of keys for a monitoring system.
 //!
 //! The text follows `OpenMetrics` (<https://prometheus.io/docs/specs/om/open_metrics_spec/>). It uses only what the
 //! older text format of Prometheus can express, too.
@@ -6,17 +6,14 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use super::hosts;
 use super::key_filter::KeyFilter;
 use super::scan::Reader;
-use super::{host_groups, job_state};
-use crate::cli::args;
-use crate::config::settings::Settings;
-use crate::connect;
-use crate::exit::{ExitError, ExitStatus};
+use crate::exit::ExitError;
 use crate::job::{HostGroup, JobState};
 use crate::model::{Event, EventKind, Holder, Key, Record, Timestamp};
 use crate::output;
-use crate::store::{OpenMode, Scope};
+use crate::store::Scope;
 
 /// A metric with a value for each key.
 struct Family {
@@ -192,22 +189,20 @@ const JOB_FAMILIES: [Family; 4] = [
 /// The metric with a value for each host that did not get a key.
 const REFUSALS: &str = "dlock_last_refusal_timestamp_seconds";
 
-/// Prints the metrics of all keys.
+/// Prints the metrics of the keys that the `filter` selects.
 ///
 /// Prints nothing until all records are read, so that a store that fails halfway leaves no partial output.
-pub(crate) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let grace = job_state::grace(metrics.grace.as_deref())?;
-    let filter = KeyFilter::Every { prefix: metrics.prefix.clone().unwrap_or_default(), free: true };
-    let store = connect::open(settings, OpenMode::Look)?;
+pub(crate) fn print(reader: Reader, filter: &KeyFilter, grace: Duration) -> Result<(), ExitError> {
+    let store = reader.store;
     let mut groups = Vec::new();
     let to_row = |record: Record| {
         if record.key.is_of_hosts() {
-            groups.extend(host_groups::selected(&record, &filter, store.now()));
+            groups.extend(hosts::selected(&record, filter, store.now()));
             return None;
         }
         (record.key != Key::pauses()).then(|| Row::of(JobState::of(&record, store.now()).with_grace(grace)))
     };
-    let reader = Reader::new(settings, &*store).of_all_parts().with_host_groups();
+    let reader = reader.of_all_parts().with_host_groups();
     let rows = filter.fold(reader, Scope::All, to_row)?.records;
     let has_jobs = rows.iter().any(|row| row.values.len() > FAMILIES.len());
     for (index, family) in families(has_jobs).enumerate() {
@@ -219,8 +214,7 @@ pub(crate) fn metrics(metrics: &args::Metrics, settings: &Settings) -> Result<Ex
         "# TYPE {REFUSALS} gauge\n# UNIT {REFUSALS} seconds\n# HELP {REFUSALS} When a run of this host last did not get \
          the key, in Unix time.\n"
     );
-    output::print_parts([&*header].into_iter().chain(rows.iter().map(|row| &*row.refusals)).chain(["# EOF\n"]))?;
-    Ok(ExitStatus::OK)
+    output::print_parts([&*header].into_iter().chain(rows.iter().map(|row| &*row.refusals)).chain(["# EOF\n"]))
 }
 
 /// Returns the metrics of a key with or without a schedule.

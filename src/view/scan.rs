@@ -49,7 +49,7 @@ impl<'a> Reader<'a> {
         Self { has_host_groups: true, ..self }
     }
 
-    pub(super) fn retry<T>(self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
+    pub(crate) fn retry<T>(self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {
         match self.timeout {
             Some(timeout) => holder::retry_on(self.store, timeout, request),
             None => request(),

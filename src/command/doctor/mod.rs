@@ -1,8 +1,6 @@
 //! `dlock doctor`: checks whether a store can be trusted with locks. It changes only a key of its own.
 
-mod accepted_findings;
-mod configuration;
-mod old_keys;
+mod findings;
 mod trial;
 
 use std::fmt;
@@ -10,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use self::accepted_findings::AcceptedFindings;
+use self::findings::AcceptedFindings;
 use crate::cli::args;
 use crate::codes::FindingId;
 use crate::config::settings::Settings;
@@ -97,7 +95,7 @@ pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitS
         error: None,
         timing: None,
         facts: Vec::new(),
-        findings: configuration::findings(settings),
+        findings: findings::of_configuration(settings),
         accepted: AcceptedFindings::read(doctor, settings),
     };
     if let Err(error) = report.run_checks(settings, ttl.value, ttl.value.saturating_sub(kill_after.value) / 3) {
@@ -194,7 +192,7 @@ impl Report {
         // The diagnosis of a directory already reads its files.
         if !self.findings.iter().any(|finding| finding.id == FindingId::UnusableKeyFiles) {
             self.findings.extend(unreadable_records(&*store));
-            match old_keys::finding(&*store) {
+            match findings::of_old_keys(&*store) {
                 Ok(finding) => self.findings.extend(finding),
                 // The diagnosis of the store already reports missing permissions.
                 Err(error) => log::debug!("{error}"),

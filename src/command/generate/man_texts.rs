@@ -416,7 +416,7 @@ pub(super) const COMMON: [(&str, &str); 6] = [
 
 // The texts of the man pages of the verbs for maintenance.
 
-pub(super) const UNLOCK: Page = Page {
+const UNLOCK: Page = Page {
     about: &[
         "Tells the holder of KEY to stop its command and to release the lock, and waits until it has. So the next \
          holder does not overlap with it. On a terminal unlock shows the holder and asks for confirmation. Elsewhere \
@@ -455,7 +455,7 @@ pub(super) const PAUSE: Page = Page {
     ],
 };
 
-pub(super) const RESUME: Page = Page {
+const RESUME: Page = Page {
     about: &[
         "Ends a pause. KEY is the text that was given to dlock pause. It can also be a single lock, which is then taken \
          out of all pauses. dlock names the jobs that have lost a scheduled time.",
@@ -473,7 +473,7 @@ pub(super) const WAIT: Page = Page {
     examples: &[("Reboot after the backup", "dlock wait -w 2h backup && reboot")],
 };
 
-pub(super) const DISMISS: Page = Page {
+const DISMISS: Page = Page {
     about: &[
         "Gives up the scheduled times of a job that have passed without a success. They are no longer due, raise no \
          alarm, and get no further attempt, except by dlock cron --run or dlock run --catch-up. The next time runs as \
@@ -493,7 +493,7 @@ pub(super) const DISMISS: Page = Page {
     ],
 };
 
-pub(super) const FORGET: Page = Page {
+const FORGET: Page = Page {
     about: &[
         "Removes the last success, the schedule, the attempts, the build number and the history of each KEY, so that a \
          removed job is no longer overdue. The fencing token, the counters of leases, pauses and what dlock guard \
@@ -511,7 +511,7 @@ pub(super) const FORGET: Page = Page {
     examples: &[("Retire a job after removing its crontab line", "dlock forget nightly --yes")],
 };
 
-pub(super) const PRUNE: Page = Page {
+const PRUNE: Page = Page {
     about: &[
         "Deletes the locks that match a PATTERN and that no run has asked for during --unused-for, with all their \
          history. A pause does not count as a use. It says how many locks it deletes and spares, and why. It asks for \

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::enclosing_run;
-use super::own_script::OwnScript;
-use super::skip::Skip;
+use super::enclosing::{self, OwnScript};
+use super::stop::Skip;
 use crate::codes::{MessageCode, log_error, log_info, log_warn};
 use crate::config::settings::Settings;
 use crate::config::{EnclosingLeases, RequestOptions};
@@ -126,7 +125,7 @@ pub(crate) fn skip_busy(
     } else {
         taken.push_str(&other_slots(options.mode, holders));
     }
-    let way_out = enclosing_run::way_out(holders);
+    let way_out = enclosing::way_out(holders);
     let end = way_out.map_or_else(|| gave_up(options), Into::into);
     let mut message = format!("{taken}{}{end}", messages::place(settings, store));
     let own_script = own_script.filter(|_| way_out.is_none());

@@ -4,12 +4,14 @@
 
 use std::sync::Arc;
 
+use super::enclosing::Fate;
 use super::stop::Stop;
+use crate::config::EnclosingLeases;
 use crate::config::settings::Settings;
 use crate::connect::{self, StoredId};
 use crate::events::event_loop::EventLoop;
 use crate::holder::wait::{self, Answer, WaitLimit};
-use crate::model::Key;
+use crate::model::{Key, LeaseId};
 use crate::store::{Cx, OpenMode, Store, StoreError};
 
 /// An open store, and the wait that is about to begin there.
@@ -64,5 +66,16 @@ impl Preparation<'_> {
             Answer::Signal(signal) => Err(Stop::Signal(signal)),
             _ => Ok(None),
         }
+    }
+
+    /// Returns the state of the `lease` of an enclosing run.
+    pub(crate) fn fate(&mut self, enclosing: &EnclosingLeases, key: &Key, lease: LeaseId) -> Result<Fate, Stop> {
+        // Most nested runs are on the host of the outer run, and need no request.
+        if enclosing.has_live_holder(lease) {
+            return Ok(Fate::Held);
+        }
+        let key = key.clone();
+        let fate = self.read(move |store, cx| Fate::read(store, cx, &key, lease))?;
+        Ok(fate.unwrap_or(Fate::Held))
     }
 }

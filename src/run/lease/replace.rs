@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::prepare::Preparation;
 use super::stop::Stop;
-use super::{acquire, enclosing_run};
+use super::{acquire, enclosing};
 use crate::config::RequestOptions;
 use crate::exit::ExitError;
 use crate::holder::pauses;
@@ -51,7 +51,7 @@ pub(crate) fn restrict(
             pauses::apply(store, cx, key, None)?;
             records.extend(store.read_one(cx, Query::Head(key))?);
         }
-        let is_nested = records.iter().flat_map(|record| &record.holders).any(enclosing_run::surrounds_this_process);
+        let is_nested = records.iter().flat_map(|record| &record.holders).any(enclosing::surrounds_this_process);
         let obstacle = records.iter().find(|record| record.key == main).and_then(|record| record.obstacle(&request));
         let is_superseded = keys.len() > 1 && matches!(obstacle, Some(Obstacle::Superseded { .. }));
         if is_nested || is_superseded {

@@ -1,9 +1,10 @@
-//! Puts the events of a key together to its holds.
+//! Puts the events of a key together to its holds, and selects those of the time that the user has asked for.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::{Event, EventKind, Fence, Holder, OwnerInfo, Record, RunResult, Timestamp};
+use crate::job::JobState;
+use crate::model::{Dismissal, Event, EventKind, Fence, Holder, OwnerInfo, Record, RefusedRun, RunResult, Timestamp};
 use crate::view::lease_end::LeaseEnd;
 
 /// Groups the events and the current holders of a record by hold, oldest first.
@@ -142,6 +143,37 @@ impl<'a> HoldHistory<'a> {
             (kind, _) => LeaseEnd::of(end).exit_words().unwrap_or_else(|| kind.name().into()),
         };
         if cooling { format!("{outcome}, cooling") } else { outcome }
+    }
+}
+
+/// What has happened to a key in the time that the user has asked for.
+pub(super) struct Past<'a> {
+    pub(super) record: &'a Record,
+    pub(super) job: JobState<'a>,
+    /// When that time begins.
+    pub(super) start: Timestamp,
+    /// The holds that reach into that time, by their fences and leases.
+    pub(super) holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
+    pub(super) refused: Vec<&'a RefusedRun>,
+    pub(super) dismissals: Vec<&'a Dismissal>,
+    /// The time of the oldest event, if the store has dropped others of that time.
+    pub(super) cut_at: Option<Timestamp>,
+}
+
+impl<'a> Past<'a> {
+    pub(super) fn of(job: JobState<'a>, start: Timestamp) -> Self {
+        let JobState { record, now, .. } = job;
+        let mut holds = holds(record);
+        holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
+        let refused = record.refused_runs().iter().filter(|run| run.at >= start).collect();
+        let dismissals = record.dismissals().into_iter().flat_map(|dismissed| &dismissed.history);
+        let dismissals = dismissals.filter(|dismissal| dismissal.at >= start).collect();
+        let cut_at = record.history_is_cut_at().filter(|oldest| *oldest > start);
+        Self { record, job, start, holds, refused, dismissals, cut_at }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.holds.is_empty() && self.refused.is_empty() && self.dismissals.is_empty()
     }
 }
 

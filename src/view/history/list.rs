@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::Past;
+use super::holds::Past;
 use crate::model::{Event, Key, OwnerInfo, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 use crate::view::json::{SCHEMA, add, dismissal_json, event_json, refusal_json};

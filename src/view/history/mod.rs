@@ -1,117 +1,43 @@
-//! `dlock history`: shows who held keys, for how long, and how each hold ended.
+//! Shows the past of keys: as a list, day by day, as a timeline or as JSON.
 
 mod activity;
 mod axis;
 mod daily;
-mod earlier;
 mod holds;
 mod list;
-mod summary;
 mod timeline;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
 
 use self::daily::Daily;
+use self::holds::Past;
 pub(crate) use self::holds::outcome_of;
-use self::holds::{HoldHistory, holds};
 use super::json::{Item, SCHEMA, report_with};
 use super::key_filter::{Gaps, KeyFilter, ReadResult};
+use super::messages;
 use super::picture::Style;
 use super::scan::Reader;
-use super::{job_state, messages};
-use crate::cli::args;
 use crate::codes::log_warn;
-use crate::config;
-use crate::config::settings::Settings;
-use crate::connect;
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::ExitError;
 use crate::job::JobState;
-use crate::model::{Dismissal, Fence, Key, MAX_EVENTS, Record, RefusedRun, Timestamp};
-use crate::output::{self, Stream, Terminal};
-use crate::store::{Cx, OpenMode, Scope, StoreError};
-
-/// How far a timeline reaches back without `--since`.
-const TIMELINE_SPAN: Duration = Duration::from_hours(24);
-
-/// What has happened to a key in the time that the user has asked for.
-struct Past<'a> {
-    record: &'a Record,
-    job: JobState<'a>,
-    /// When that time begins.
-    start: Timestamp,
-    /// The holds that reach into that time, by their fences and leases.
-    holds: BTreeMap<(Fence, String), HoldHistory<'a>>,
-    refused: Vec<&'a RefusedRun>,
-    dismissals: Vec<&'a Dismissal>,
-    /// The time of the oldest event, if the store has dropped others of that time.
-    cut_at: Option<Timestamp>,
-}
-
-impl<'a> Past<'a> {
-    fn of(job: JobState<'a>, start: Timestamp) -> Self {
-        let JobState { record, now, .. } = job;
-        let mut holds = holds(record);
-        holds.retain(|_, hold| hold.cooled_at(now).unwrap_or_else(|| hold.until(now)) >= start);
-        let refused = record.refused_runs().iter().filter(|run| run.at >= start).collect();
-        let dismissals = record.dismissals().into_iter().flat_map(|dismissed| &dismissed.history);
-        let dismissals = dismissals.filter(|dismissal| dismissal.at >= start).collect();
-        let cut_at = record.history_is_cut_at().filter(|oldest| *oldest > start);
-        Self { record, job, start, holds, refused, dismissals, cut_at }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.holds.is_empty() && self.refused.is_empty() && self.dismissals.is_empty()
-    }
-}
+use crate::model::{Fence, Key, MAX_EVENTS, Record, Timestamp};
+use crate::output::{self, Terminal};
+use crate::store::{Scope, StoreError};
 
 /// The keys and the time that the user has asked for.
-struct Query<'a> {
-    reader: Reader<'a>,
-    names: &'a [Key],
-    span: Option<Duration>,
+pub(crate) struct Query<'a> {
+    pub(crate) reader: Reader<'a>,
+    pub(crate) names: &'a [Key],
+    pub(crate) span: Option<Duration>,
     /// The store's time before the first record was read, if it is known.
-    began_at: Timestamp,
-    grace: Duration,
+    pub(crate) began_at: Timestamp,
+    pub(crate) grace: Duration,
     /// Whether a job counts even if it did not run. That is what a timeline has to show.
-    shows_idle_jobs: bool,
+    pub(crate) shows_idle_jobs: bool,
     /// Whether the user has named one key, and no pattern.
-    is_single: bool,
-}
-
-/// Prints the holds that the store still remembers. Returns code 0 only if all records could be read.
-pub(crate) fn history(history: &args::History, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let names = config::keys(&history.keys)?;
-    let span = match &history.since {
-        Some(text) => Some(config::parse_duration("--since", text)?),
-        None => history.timeline.then_some(TIMELINE_SPAN),
-    };
-    let grace = job_state::grace(history.grace.as_deref())?;
-    let store = connect::open(settings, OpenMode::Look)?;
-    let reader = Reader::new(settings, &*store);
-    let shows_idle_jobs = history.timeline || history.daily;
-    let mut began_at = store.now();
-    if began_at == Timestamp::default() && history.timeline {
-        // A store may tell its time only together with a record.
-        began_at = connect::retry(settings, &*store, || store.clock(Cx::default()))?;
-    }
-    let is_single = matches!(&names[..], [name] if !name.is_pattern());
-    let query = Query { reader, names: &names, span, began_at, grace, shows_idle_jobs, is_single };
-    let terminal = Terminal::of(Stream::Stdout);
-    let gaps = if history.json {
-        query.print_json(history.daily)?
-    } else if history.daily {
-        query.print_days(terminal)?
-    } else if history.timeline {
-        query.print_timeline(terminal)?
-    } else {
-        query.print_list(terminal)?
-    };
-    let unreadable = gaps.unreadable.values().next().copied();
-    gaps.missing().map_or(Ok(()), Err)?;
-    Ok(unreadable.map_or(ExitStatus::OK, |kind| Code::from(kind).into()))
+    pub(crate) is_single: bool,
 }
 
 impl Query<'_> {
@@ -137,7 +63,7 @@ impl Query<'_> {
         self.span.map_or(Timestamp::default(), |span| now.before(span))
     }
 
-    fn print_json(&self, is_daily: bool) -> Result<Gaps, ExitError> {
+    pub(crate) fn print_json(&self, is_daily: bool) -> Result<Gaps, ExitError> {
         let store = self.reader.store.identity();
         let mut single = None;
         let ReadResult { records: keys, gaps } = self.read(|past| {
@@ -153,7 +79,7 @@ impl Query<'_> {
         Ok(gaps)
     }
 
-    fn print_days(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
+    pub(crate) fn print_days(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
         let style = Style::of(terminal);
         let ReadResult { records: tables, gaps } = self.read(|past| {
             let days = Daily::of(past.job, past.start);
@@ -166,7 +92,7 @@ impl Query<'_> {
         Ok(gaps)
     }
 
-    fn print_timeline(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
+    pub(crate) fn print_timeline(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
         let ReadResult { records: rows, gaps } = self.read(|past| Some(timeline::Row::of(past)))?;
         let now = self.now();
         if rows.is_empty() {
@@ -177,7 +103,7 @@ impl Query<'_> {
         Ok(gaps)
     }
 
-    fn print_list(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
+    pub(crate) fn print_list(&self, terminal: Option<Terminal>) -> Result<Gaps, ExitError> {
         let mut cut_at = None;
         let ReadResult { records: keys, gaps } = self.read(|past| {
             cut_at = cut_at.max(past.cut_at);

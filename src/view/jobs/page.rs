@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::cells::{Day, colour_of, last_days, short_host, short_span, word};
-use super::{Found, Job, Search, Today};
+use super::search::{Day, Found, Job, Search, Today, colour_of, last_days, short_host, short_span, word};
 use crate::exit::ExitError;
 use crate::job::{HostEntry, HostGroup, HostState, Month, Standing};
 use crate::model::{Failure, Holder, Key, OwnerInfo, Record, Timestamp, Unit};
@@ -18,8 +17,8 @@ use crate::output::{self, print_parts};
 use crate::view::key_filter::Gaps;
 use crate::view::lease_end::cause;
 use crate::view::picture::Activity;
-use crate::view::waiting_holders::WaitingHolders;
-use crate::view::{host_groups, json, messages};
+use crate::view::status::WaitingHolders;
+use crate::view::{hosts, json, messages};
 
 /// Lets the browser run no script and load nothing.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
@@ -44,7 +43,7 @@ struct Page<'a> {
 }
 
 /// Prints the page. Returns what it lacks.
-pub(super) fn print(search: &Search) -> Result<Gaps, ExitError> {
+pub(crate) fn print(search: &Search) -> Result<Gaps, ExitError> {
     let (mut used, mut records, mut pauses) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
     let dates = OnceCell::new();
     let to_row = |job: &Job| {
@@ -311,7 +310,7 @@ fn host_line(group: &HostGroup) -> Markup {
     ];
     html! {
         p.scope {
-            b { (text(group.name.as_str())) } " " (state(tone, &host_groups::headcount(group)))
+            b { (text(group.name.as_str())) } " " (state(tone, &hosts::headcount(group)))
             @for (remark, hosts) in remarks { @if !hosts.is_empty() { " · " (remark) ": " (list(hosts)) } }
         }
     }

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::cells::{colour_of, last_days, short_host, short_span, word};
-use super::{Job, Run, Today};
+use super::search::{Job, Run, Today, colour_of, last_days, short_host, short_span, word};
 use crate::job::{Month, Standing};
 use crate::model::{Key, Unit};
 use crate::output::{Column, Narrowing, Table, Terminal, width};

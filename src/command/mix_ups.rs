@@ -1,19 +1,51 @@
-//! Names the key that a user at a terminal may have meant.
+//! Notices that a user may mean another store or another key.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use crate::codes::{log_info, log_warn};
 use crate::config;
+use crate::config::settings::Settings;
+use crate::exit::ExitError;
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
-use crate::store::{Cx, Scope, Store, StoreError};
+use crate::run::lease::enclosing::surrounds_this_process;
+use crate::store::{Cx, OpenMode, Scope, Store, StoreError};
+use crate::view::key_filter::{KeyFilter, ReadResult};
+use crate::view::scan::Reader;
+
+/// Checks that a store is named, or that one of the `patterns` matches a key that `counts` in the default directory.
+///
+/// `noun` is the word for such a key. The key of an enclosing run proves nothing, because that run has made it.
+///
+/// # Errors
+/// An [`ExitError`] with code 78 if there is no such key.
+pub(super) fn demand_key(
+    settings: &Settings,
+    patterns: &[String],
+    noun: &str,
+    counts: impl Fn(&Record) -> bool,
+) -> Result<(), ExitError> {
+    if !settings.has_default_store() {
+        return Ok(());
+    }
+    let store = crate::connect::open(settings, OpenMode::Look)?;
+    let keep = |record: Record| (counts(&record) && !record.holders.iter().any(surrounds_this_process)).then_some(());
+    let ReadResult { records, gaps } =
+        KeyFilter::Matching(patterns.into()).fold(Reader::new(settings, &*store), Scope::All, keep)?;
+    // The verb itself reports a record that cannot be read.
+    if records.is_empty() && gaps.unreadable.is_empty() {
+        let patterns = patterns.join("' or '");
+        return Err(settings.unnamed_store_error(&format!("the default directory has no {noun} '{patterns}'")));
+    }
+    Ok(())
+}
 
 /// How long the search goes on to list keys.
 const SEARCH_TIME: Duration = Duration::from_millis(300);
 
 /// Warns of each name that was never used as a key, if a similar one was. Only a terminal gets that, because it needs a list.
-pub(crate) fn warn_of_typos(store: &dyn Store, names: &[Key]) {
+pub(super) fn warn_of_typos(store: &dyn Store, names: &[Key]) {
     if !io::stderr().is_terminal() || !log::log_enabled!(log::Level::Warn) {
         return;
     }

@@ -3,27 +3,26 @@
 //! It first finds all old keys, so that the user can confirm their number. Then it reads each of them again, and deletes that
 //! version of its record if nothing has happened to the key.
 
-mod report;
-pub(super) mod rule;
-
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
+use std::time::Duration;
 
-use self::report::Spared;
-use self::rule::{Reason, Rule};
+use serde_json::json;
+
 use crate::cli::args;
 use crate::codes::{MessageCode, warn_even_if_quiet};
-use crate::config;
 use crate::config::settings::Settings;
-use crate::connect;
+use crate::config::{self, MAX_PERIOD};
+use crate::connect::{self, change_each};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::{gave_up_on, pauses};
-use crate::model::{Fence, Key, Record, Timestamp, matches};
+use crate::model::{Fence, Holder, Key, Record, Timestamp, matches};
 use crate::os::clock;
 use crate::output::{self, Level};
 use crate::store::{Cx, ErrorKind, OpenMode, Scope, Store, StoreError};
+use crate::view::json::{Item, SCHEMA, report_with};
 use crate::view::key_filter::{KeyFilter, ReadResult};
-use crate::view::many_keys::change_each;
 use crate::view::messages;
 use crate::view::scan::Reader;
 
@@ -179,5 +178,145 @@ impl Pruning<'_> {
             lines.extend(self.spared.lines(verbs, deleted.len(), self.rule.unused_for));
         }
         output::print_parts(lines.into_iter().map(|line| line + "\n"))
+    }
+}
+
+// Decides which keys are old, and why the others stay.
+
+/// The reason why a key stays. The first one that applies counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reason {
+    Held,
+    Cooling,
+    Awaited,
+    Paused,
+    /// A pause still includes its name, so a new record would be paused.
+    Resumed,
+    Schedule,
+    Used,
+    /// A run has used `--once-per`, which may still need its success.
+    OncePer,
+    /// A run that begins to use `--once-per` could need its success.
+    Success,
+    BuildNumber,
+    Unreadable,
+}
+
+/// What makes a key old.
+#[derive(Clone, Copy)]
+pub(super) struct Rule {
+    pub(super) unused_for: Duration,
+    pub(super) deletes_build_numbers: bool,
+    pub(super) deletes_successes: bool,
+}
+
+impl Rule {
+    /// Returns why a key stays, as far as its record tells. Returns `None` if it is old.
+    pub(super) fn reason_to_spare(self, record: &Record, now: Timestamp) -> Option<Reason> {
+        let has_lease = |is_wanted: fn(&Holder) -> bool| {
+            record.holders.iter().any(|holder| holder.pause.is_none() && is_wanted(holder))
+        };
+        let last_success = record.last_success().map(|success| success.at).max(record.secondary_success);
+        let has_success = last_success.is_some_and(|at| at.after(MAX_PERIOD) >= now);
+        let reasons = [
+            (has_lease(|holder| !holder.is_cooling()), Reason::Held),
+            (has_lease(Holder::is_cooling), Reason::Cooling),
+            (!record.queue.is_empty(), Reason::Awaited),
+            (record.pauses().next().is_some(), Reason::Paused),
+            (record.schedule.is_some(), Reason::Schedule),
+            (record.last_use().after(self.unused_for) >= now, Reason::Used),
+            (has_success && record.has_used_once_per(), Reason::OncePer),
+            (has_success && !self.deletes_successes, Reason::Success),
+            (record.sequence.is_some() && !self.deletes_build_numbers, Reason::BuildNumber),
+        ];
+        reasons.into_iter().find(|(applies, _)| *applies).map(|(_, reason)| reason)
+    }
+}
+
+// Tells what `dlock prune` deletes and spares, as text or as JSON.
+
+/// The number of keys that stay for each reason.
+#[derive(Default)]
+pub(super) struct Spared(BTreeMap<Reason, u64>);
+
+impl Reason {
+    /// Returns the name in JSON.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Held => "held",
+            Self::Cooling => "cooling",
+            Self::Awaited => "waited_for",
+            Self::Paused => "paused",
+            Self::Resumed => "resumed",
+            Self::Schedule => "schedule",
+            Self::Used => "used",
+            Self::OncePer | Self::Success => "success",
+            Self::BuildNumber => "build_number",
+            Self::Unreadable => "unreadable",
+        }
+    }
+
+    /// Returns the words for people: the reason, and its way out.
+    fn words(self, unused_for: Duration) -> String {
+        let words = match self {
+            Self::Held => "held; 'dlock wait' waits for the end",
+            Self::Cooling => "cooling after --min-hold; 'dlock unlock' ends that",
+            Self::Awaited => "waited for; 'dlock status' shows the waiters",
+            Self::Paused => "paused; 'dlock resume' ends a pause",
+            Self::Resumed => "resumed out of a pause that still lasts; 'dlock resume PATTERN' ends that pause",
+            Self::Schedule => "with a schedule; 'dlock forget' retires a job",
+            Self::Used => {
+                return format!(
+                    "used in the last {}; a shorter --unused-for deletes such keys",
+                    days_or_less(unused_for)
+                );
+            }
+            Self::OncePer => "with a success that --once-per may need; 'dlock forget' removes a success",
+            Self::Success => "with a success in the last 30 days; --successes deletes such keys",
+            Self::BuildNumber => "with a build number; --build-numbers deletes such keys",
+            Self::Unreadable => "with a record that cannot be read; see the warnings, and 'dlock doctor'",
+        };
+        words.into()
+    }
+}
+
+impl Spared {
+    pub(super) fn add(&mut self, reason: Reason) {
+        *self.0.entry(reason).or_default() += 1;
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a line with both numbers, and one for each reason. The `verbs` are forms of "delete" and "spare".
+    pub(super) fn lines(&self, verbs: [&str; 2], deleted: usize, unused_for: Duration) -> Vec<String> {
+        let [delete, spare] = verbs;
+        let total = self.0.values().sum::<u64>().to_string();
+        let colon = if self.is_empty() { "" } else { ":" };
+        let mut lines =
+            vec![format!("{delete} {}, and {spare} {total}{colon}", messages::count(deleted as u64, "key"))];
+        for (reason, count) in &self.0 {
+            lines.push(format!("  {count:>0$} {1}", total.len(), reason.words(unused_for)));
+        }
+        lines
+    }
+
+    /// Returns the parts of the report for programs.
+    pub(super) fn json(&self, store: &str, is_dry_run: bool, deleted: &[Key]) -> impl Iterator<Item = String> {
+        let mut report = json!({ "schema": SCHEMA, "store": store, "dry_run": is_dry_run, "spared": {} });
+        for (reason, count) in &self.0 {
+            let spared = &mut report["spared"][reason.name()];
+            *spared = json!(spared.as_u64().unwrap_or_default() + count);
+        }
+        report_with(report, "deleted", deleted.iter().map(|key| Item::new(&json!(key.as_str()))))
+    }
+}
+
+/// Formats whole days as such, since the months of [`messages::span`] have 30.44 days.
+fn days_or_less(span: Duration) -> String {
+    match span.as_secs() {
+        seconds @ 1.. if seconds.is_multiple_of(86_400) => messages::count(seconds / 86_400, "day"),
+        _ => messages::span(span),
     }
 }

@@ -1,0 +1,76 @@
+//! Shows the jobs that have not succeeded for a scheduled time, as a table or as JSON.
+
+use serde_json::{Value, json};
+
+use super::job_state::LastAttempt;
+use super::json::{millis, schedule_json};
+use super::lease_end::LeaseEnd;
+use super::messages;
+use crate::job::JobState;
+use crate::output::{Column, Narrowing, Table};
+
+/// The columns of the table, which has a row for each job.
+const COLUMNS: [Column; 7] = [
+    Column::elastic("KEY"),
+    Column::fixed("DUE"),
+    Column::elastic("RESULT"),
+    Column::fixed("ATTEMPTS"),
+    Column::fixed("LAST RUN"),
+    Column::elastic("WHO"),
+    Column::elastic("SCHEDULE"),
+];
+
+/// The steps that fit the table to a narrow terminal. The job and its result stay.
+const NARROWING: [Narrowing; 8] = [
+    Narrowing::Cut { title: "WHO", limit: 12 },
+    Narrowing::Cut { title: "RESULT", limit: 24 },
+    Narrowing::Drop("SCHEDULE"),
+    Narrowing::Drop("LAST RUN"),
+    Narrowing::Drop("ATTEMPTS"),
+    Narrowing::Drop("WHO"),
+    Narrowing::Cut { title: "RESULT", limit: 12 },
+    Narrowing::Drop("DUE"),
+];
+
+pub(crate) fn job_json(job: JobState) -> Value {
+    let late = job.due().map(|due| millis(job.now.since(due)));
+    json!({ "key": job.record.key.as_str(), "late_ms": late, "schedule": schedule_json(job) })
+}
+
+pub(crate) fn table(jobs: &[JobState]) -> Table {
+    let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
+    for &job in jobs {
+        let attempt = LastAttempt::of(job).filter(|_| job.is_tried());
+        let cells = [
+            Some(job.record.key.to_string()),
+            job.due().map(messages::local_time),
+            Some(result(job, attempt.as_ref())),
+            Some(attempts(job)),
+            attempt.as_ref().map(|attempt| messages::local_time(attempt.at)),
+            attempt.as_ref().map(|attempt| attempt.info.to_string()),
+            job.schedule().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
+        ];
+        table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
+    }
+    table
+}
+
+/// Returns what has become of the last `attempt` since the job was due. A later attempt does not hide a failure.
+fn result(job: JobState, attempt: Option<&LastAttempt>) -> String {
+    let Some(attempt) = attempt else {
+        return if job.has_waiter() { "a run waits for the key" } else { "no host has tried" }.into();
+    };
+    match job.last_failure().map(|end| LeaseEnd::of(end).words()) {
+        Some(failure) if failure != attempt.words => format!("{failure}, then {}", attempt.words),
+        _ => attempt.words.clone(),
+    }
+}
+
+/// Returns the number of attempts, with their limit.
+fn attempts(job: JobState) -> String {
+    let count = job.attempts();
+    match job.schedule().and_then(|schedule| schedule.limits.attempts) {
+        Some(limit) => format!("{count} of {limit}"),
+        None => count.to_string(),
+    }
+}
