@@ -21,10 +21,10 @@
 //! | `config` | resolves arguments, variables and config files into settings | all above but `crontab` |
 //! | `keeper` | holds a lease for the process of `dlock acquire --while` | all above but `job`, `crontab`, `output` and `cli` |
 //! | `connect` | opens the configured store, and checks its id | `config`, `exit`, `holder`, `store`, `model` |
-//! | `view` | selects keys, and shows them as tables, JSON, HTML and metrics | all above but `crontab`, `child` and `keeper` |
+//! | `view` | selects keys, and shows them as tables, JSON, HTML and metrics | all above but `crontab`, `child`, `cli` and `keeper` |
 //! | `run` | the steps of a run, and what other verbs share with it to acquire a lease | all above but `crontab` |
 //! | `scheduler` | the loop of `dlock cron`, its child processes, and the checks of a crontab | all above but `keeper` |
-//! | [`command`] | implements the subcommands, one file or folder for each | all above |
+//! | [`command`] | implements the subcommands, one file or folder for each | all above but `crontab` |
 
 #![cfg_attr(
     not(all(

@@ -21,7 +21,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("config", &["cli", "child", "exit", "holder", "job", "model", "output", "store"]),
     ("keeper", &["config", "child", "exit", "holder", "model", "store"]),
     ("connect", &["config", "exit", "holder", "model", "store"]),
-    ("view", &["cli", "config", "connect", "exit", "holder", "job", "model", "output", "store"]),
+    ("view", &["config", "connect", "exit", "holder", "job", "model", "output", "store"]),
     (
         "run",
         &["child", "cli", "config", "connect", "exit", "holder", "job", "keeper", "model", "output", "store", "view"],
@@ -52,6 +52,25 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "view",
         ],
     ),
+];
+
+/// The folders whose files import neither each other in a circle, nor an item of their `mod.rs`.
+const FOLDERS_WITHOUT_CIRCLES: &[&str] = &[
+    "child",
+    "cli",
+    "command",
+    "command/doctor",
+    "command/generate",
+    "config",
+    "events",
+    "keeper",
+    "output",
+    "run",
+    "run/lease",
+    "scheduler",
+    "view",
+    "view/history",
+    "view/jobs",
 ];
 
 /// The types of each backend, which no other backend may use.
@@ -158,29 +177,62 @@ fn backends_do_not_know_each_other() {
     }
 }
 
+/// Returns the entries that are in a circle or import an entry of one. Each entry has the names that it imports.
+fn in_circles(mut entries: BTreeMap<String, BTreeSet<String>>) -> BTreeMap<String, BTreeSet<String>> {
+    while let Some(leaf) = entries.iter().find(|(_, used)| !used.iter().any(|name| entries.contains_key(name))) {
+        entries.remove(&leaf.0.clone());
+    }
+    entries
+}
+
+/// Returns the names that follow `prefix` in a text. Of a list in braces, it returns the first name of each element.
+fn names_after(text: &str, prefix: &str) -> Vec<String> {
+    let first_name = |path: &str| path.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let mut names = Vec::new();
+    for rest in text.split(prefix).skip(1) {
+        match rest.strip_prefix('{').and_then(|list| list.split('}').next()) {
+            Some(list) => names.extend(list.split(',').filter(|path| !path.trim().is_empty()).map(first_name)),
+            None => names.push(first_name(rest)),
+        }
+    }
+    names
+}
+
 #[test]
-fn the_files_of_the_loop_do_not_import_each_other_in_a_circle() {
-    let mut files = BTreeMap::new();
-    for Source { path, text } in sources() {
-        let Some(name) = path.strip_prefix("scheduler/").and_then(|name| name.strip_suffix(".rs")) else { continue };
-        let is_word = |c: char| c.is_ascii_lowercase() || c == '_';
-        let names_after = |rest: &str| -> Vec<String> {
-            let list = rest.strip_prefix('{').and_then(|list| list.split('}').next());
-            let first = rest.split(|c| !is_word(c)).next();
-            list.or(first).unwrap_or_default().split(',').map(|name| name.trim().to_owned()).collect()
-        };
-        // The unit tests of a file use that file by this name.
-        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        let used: BTreeSet<String> = code.split("super::").skip(1).flat_map(names_after).collect();
-        files.insert(name.to_owned(), used);
+fn modules_do_not_import_each_other_in_a_circle() {
+    let row = |(name, may): &(&str, &[&str])| ((*name).into(), may.iter().map(|&import| import.into()).collect());
+    let modules = in_circles(ALLOWED_IMPORTS.iter().map(row).collect());
+    assert!(modules.is_empty(), "these modules may be in a circle, or use one: {modules:#?}");
+}
+
+#[test]
+fn the_files_of_a_folder_do_not_import_each_other_in_a_circle() {
+    let sources = sources();
+    for folder in FOLDERS_WITHOUT_CIRCLES {
+        // A folder inside counts as one file.
+        let mut files: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for Source { path, text } in &sources {
+            let Some(inside) = path.strip_prefix(&format!("{folder}/")) else { continue };
+            let module = inside.trim_end_matches(".rs").trim_end_matches("/mod");
+            let name = module.split('/').next().unwrap_or_default();
+            // The unit tests of a file use that file by the name `super`.
+            let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+            let code: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+            let code = code.join("\n");
+            let absolute = names_after(&code, &format!("crate::{}::", folder.replace('/', "::")));
+            let relative = names_after(&code, &"super::".repeat(module.split('/').count()));
+            // A second `super` leaves the folder.
+            let used = absolute.into_iter().chain(relative).filter(|used| used != name && used != "super");
+            files.entry(name.into()).or_default().extend(used);
+        }
+        files.remove("mod").expect("the folder has that file");
+        for (name, used) in &files {
+            let item = used.iter().find(|used| !files.contains_key(*used));
+            assert_eq!(item, None, "{folder}/{name} uses an item of mod.rs");
+        }
+        let files = in_circles(files);
+        assert!(files.is_empty(), "these files of {folder} are in a circle, or use one: {files:#?}");
     }
-    files.remove("mod").expect("the folder has that file");
-    let names: BTreeSet<String> = files.keys().cloned().collect();
-    assert!(files.values().all(|used| used.is_subset(&names)), "a file uses an item of mod.rs: {files:#?}");
-    while let Some(leaf) = files.iter().find(|(_, used)| !used.iter().any(|name| files.contains_key(name))) {
-        files.remove(&leaf.0.clone());
-    }
-    assert!(files.is_empty(), "these files are in a circle, or use one: {files:#?}");
 }
 
 #[test]
