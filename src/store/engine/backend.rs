@@ -1,6 +1,5 @@
 //! Makes a [`Store`] of a backend on a server: applies the lock rules, sets the time limits and converts the errors.
 
-use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,22 +8,20 @@ use super::client::Client;
 use super::deletion::QUIET_TIME;
 use super::transact::Call;
 use super::wait::Wait;
+use super::watch::PollingObserver;
 use crate::model::{
     AcquireRequest, Clock, CommandExit, Decision, Key, LevelId, Record, RefusedRun, Released, Timestamp, WAITER_TTL,
     WaitMode,
 };
-use crate::os::clock::{self, BootInstant};
+use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::retry::retry;
 use crate::store::{
-    Admin, Changed, Connections, Cx, Edit, Edited, Inspected, Observer, Page, Query, Renewal, Scope, SetupOutcome,
-    Store, StoreError, StoreInfo, StoreUrl, WaitFor, parallel,
+    Admin, Connections, Cx, Edit, Edited, Inspected, Observer, Page, Query, Renewal, Scope, SetupOutcome, Store,
+    StoreError, StoreInfo, StoreUrl, WaitFor, parallel,
 };
-
-/// How often an observer reads the records if the server does not announce their changes.
-const OBSERVER_POLL: Duration = Duration::from_secs(1);
 
 /// For how long after a refused run no further one is noted.
 ///
@@ -380,28 +377,5 @@ impl<B: Backend> Connections for B {
 
     fn log_in(&self) -> Result<(), StoreError> {
         Backend::log_in(self).map_err(|failure| self.error(failure))
-    }
-}
-
-/// An observer that lets its caller read the records again from time to time.
-pub(in crate::store) struct PollingObserver {
-    key: Option<Key>,
-    next: BootInstant,
-}
-
-impl PollingObserver {
-    pub(in crate::store) fn new(key: Option<&Key>) -> Self {
-        Self { key: key.cloned(), next: BootInstant::now().after(OBSERVER_POLL) }
-    }
-}
-
-impl Observer for PollingObserver {
-    fn next(&mut self, _: &[Record], timeout: Option<Duration>) -> Result<Changed, StoreError> {
-        clock::sleep(self.next.left().min(timeout.unwrap_or(Duration::MAX)));
-        if !self.next.left().is_zero() {
-            return Ok(Changed::Keys(BTreeSet::new()));
-        }
-        self.next = BootInstant::now().after(OBSERVER_POLL);
-        Ok(self.key.clone().map_or(Changed::Any, |key| Changed::Keys([key].into())))
     }
 }

@@ -31,9 +31,10 @@ mod snapshot;
 mod transact;
 mod wait;
 mod wait_plan;
+mod watch;
 
 pub use self::backend::Transact;
-pub(super) use self::backend::{Backend, Failure, PollingObserver};
+pub(super) use self::backend::{Backend, Failure};
 pub(super) use self::backoff::{Backoff, Delay};
 pub(super) use self::client::Client;
 pub(super) use self::coarse_clock::CoarseTime;
@@ -47,3 +48,4 @@ pub(super) use self::snapshot::{Liveness, Snapshot, parse_liveness};
 pub(super) use self::transact::{Admission, Begun, Call, Transacted, Transactions, change, repeat};
 pub(super) use self::wait::{POLL, POLL_AT_HEAD, Sleep, Sleeper, Wait, Waits, Woken, sleep_until_due, wait};
 pub(super) use self::wait_plan::{WaitPlan, Yields};
+pub(super) use self::watch::{ListVersions, PollingObserver, changed_names};

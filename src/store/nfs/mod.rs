@@ -19,8 +19,8 @@ mod helper;
 mod protocol;
 mod transact;
 mod url;
-mod watch;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -28,13 +28,13 @@ use self::connection::Connection;
 pub(crate) use self::connection::end_helper;
 use self::error::{Reported, RequestError};
 pub(crate) use self::helper::serve_if_asked;
-use self::protocol::{Listed, Request};
+use self::protocol::{Found, Head, Listed, Request};
 use self::transact::Version;
 pub(crate) use self::url::NfsAddress;
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::{Backend, Client, CoarseTime, PollingObserver, Server as _, use_engine};
+use crate::store::engine::{Backend, Client, CoarseTime, ListVersions, PollingObserver, Server as _, use_engine};
 use crate::store::{Cx, ErrorKind, Observer, Page, Scope, SetupOutcome, StoreError, lock};
 
 /// How far a time stamp with a fraction may lag. It has the time of the last tick of the server's kernel, which can be late.
@@ -69,6 +69,19 @@ impl NfsBackend {
         // Some file systems keep only whole seconds.
         let grain = if shown.micros().is_multiple_of(1_000_000) { Duration::from_secs(1) } else { FINE_GRAIN };
         Ok(*lock(&self.last_time).insert(CoarseTime { shown, grain, sent }))
+    }
+
+    /// Returns the keys of all pages of the list.
+    fn keys(&self) -> Result<BTreeSet<Key>, RequestError> {
+        let (mut keys, mut from) = (BTreeSet::new(), None);
+        loop {
+            let page = self.list_page(self.context(), Scope::All, from.as_deref())?;
+            keys.extend(page.keys);
+            from = page.next;
+            if from.is_none() {
+                return Ok(keys);
+            }
+        }
     }
 }
 
@@ -116,7 +129,7 @@ impl Backend for NfsBackend {
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(match key {
             Some(_) => Box::new(PollingObserver::new(key)),
-            None => Box::new(watch::Watch::new(Self::new(&self.address, self.until().left()))?),
+            None => Box::new(PollingObserver::comparing(Self::new(&self.address, self.until().left()))?),
         })
     }
 
@@ -128,5 +141,29 @@ impl Backend for NfsBackend {
         let request = Request::SetUp { may_be_local: self.address.may_be_local };
         self.with_connection(Cx::until(until), |connection, until| connection.ask(&request, until))
             .map(|()| SetupOutcome::Ready)
+    }
+}
+
+impl ListVersions for NfsBackend {
+    type Tag = Head;
+
+    const RESTS: bool = true;
+
+    fn list_versions(&self, known: &BTreeMap<Key, Head>) -> Result<BTreeMap<Key, Head>, RequestError> {
+        // That also finds a store which has been moved or unmounted.
+        self.ask_clock(self.context())?;
+        let mut heads = BTreeMap::new();
+        for key in self.keys()? {
+            let known = known.get(&key).copied();
+            let request = Request::Read { key: key.clone(), known };
+            let head =
+                match self.with_connection(self.context(), |connection, until| connection.ask(&request, until))? {
+                    Found::Known => known,
+                    Found::Record { head, .. } => Some(head),
+                    Found::Nothing | Found::Unusable(_) => None,
+                };
+            heads.extend(head.map(|head| (key, head)));
+        }
+        Ok(heads)
     }
 }

@@ -23,7 +23,6 @@ mod time;
 mod transact;
 mod url;
 mod wait;
-mod watch;
 mod xml;
 
 use std::collections::BTreeMap;
@@ -39,7 +38,7 @@ pub use self::url::Address as S3Address;
 use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::{Backend, Client, Server as _, use_engine};
+use crate::store::engine::{Backend, Client, ListVersions, PollingObserver, Server as _, use_engine};
 use crate::store::net::http::{Connection, DATE_GRAIN, Security};
 use crate::store::net::tls::{self, Tls};
 use crate::store::{Cx, Observer, Page, Scope, StoreError, StoreUrl};
@@ -139,8 +138,12 @@ impl Backend for S3Backend {
     }
 
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        // To read one record is cheaper than a list.
+        if key.is_some() {
+            return Ok(Box::new(PollingObserver::new(key)));
+        }
         let own = Self::new(&self.address, self.until().left());
-        Ok(Box::new(watch::Watch::new(Self { credentials: Arc::clone(&self.credentials), ..own }, key.cloned())?))
+        Ok(Box::new(PollingObserver::comparing(Self { credentials: Arc::clone(&self.credentials), ..own })?))
     }
 
     fn clock_grain(&self) -> Duration {
@@ -149,5 +152,14 @@ impl Backend for S3Backend {
 
     fn set_up_script(&self) -> Option<String> {
         Some(policy::of(&self.address))
+    }
+}
+
+impl ListVersions for S3Backend {
+    /// The `ETag` of an object.
+    type Tag = String;
+
+    fn list_versions(&self, _: &BTreeMap<Key, String>) -> Result<BTreeMap<Key, String>, RequestError> {
+        Ok(self.list(KEYS)?.into_iter().filter_map(|(name, etag)| Some((url::key_of(&name)?, etag))).collect())
     }
 }

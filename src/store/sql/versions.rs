@@ -1,12 +1,13 @@
 //! Finds changes by comparing the versions of rows.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use super::rows::{READ_BATCH, Row, end_of_page, key_of};
 use crate::model::Key;
 use crate::os::clock::BootInstant;
+use crate::store::engine::changed_names;
 use crate::store::lock;
 
 /// How often an observer compares the versions if no notification arrives. There are few observers.
@@ -18,14 +19,14 @@ pub(in crate::store) const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The versions that an observer of one key, or of all keys, has read last.
 pub(in crate::store) struct ObservedRows {
     pub(in crate::store) key: Option<Key>,
-    versions: HashMap<String, String>,
+    versions: BTreeMap<String, String>,
     /// How long the last comparison took.
     took: Duration,
 }
 
 impl ObservedRows {
     pub(in crate::store) fn new(key: Option<&Key>) -> Self {
-        Self { key: key.cloned(), versions: HashMap::new(), took: Duration::ZERO }
+        Self { key: key.cloned(), versions: BTreeMap::new(), took: Duration::ZERO }
     }
 
     /// Returns the observed keys whose rows have changed since the last call.
@@ -40,7 +41,7 @@ impl ObservedRows {
             Some((cells.next()?, cells.next()?))
         };
         let started = BootInstant::now();
-        let (mut versions, mut next) = (HashMap::new(), Some(String::new()));
+        let (mut versions, mut next) = (BTreeMap::new(), Some(String::new()));
         while let Some(after) = next {
             let [records, queues] = read(&after)?;
             next = end_of_page(&records);
@@ -48,9 +49,7 @@ impl ObservedRows {
         }
         self.took = BootInstant::now().since(started);
         let before = std::mem::replace(&mut self.versions, versions);
-        let names = before.keys().chain(self.versions.keys());
-        let changed = names.filter(|name| before.get(*name) != self.versions.get(*name));
-        Ok(changed.filter_map(|name| self.observed(name)).collect())
+        Ok(changed_names(&before, &self.versions).filter_map(|name| self.observed(name)).collect())
     }
 
     /// Returns the time that the server should get to itself after a comparison. Only a table of several pages needs any.
