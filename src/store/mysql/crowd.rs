@@ -1,7 +1,4 @@
-//! Leaves connections to other clients.
-//!
-//! A server has 151 connections by default. Holders that are many connect only for their heartbeats, and a queue accepts
-//! no further waiters before it takes what those heartbeats need.
+//! Counts the connections that are in use. A server has 151 by default.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,16 +6,15 @@ use std::time::Duration;
 use super::MysqlBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::Connection;
+use crate::model::Key;
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
-use crate::store::engine::{Begun, Call, Headroom, Server as _};
+use crate::store::engine::{Begun, Call, Headroom, Read, Server as _};
+use crate::store::sql::crowd::{Crowd, FEW_CONNECTIONS};
 use crate::store::sql::rows::cell;
 
 /// How long a newcomer waits for the row of a key before it checks again whether there is an overflow queue.
-const NEWCOMER_PATIENCE: Duration = Duration::from_secs(1);
-
-/// So many sessions of dlock are never many, however small the limit of the server is.
-const FEW_SESSIONS: u64 = 8;
+const NEWCOMER_WAIT: Duration = Duration::from_secs(1);
 
 /// How many connections are in use.
 struct Usage {
@@ -41,7 +37,7 @@ impl MysqlBackend {
     /// A holder that gives up its connection may not get one again, so it does not make room for other programs.
     pub(super) fn holders_are_many(&self, until: BootInstant) -> Result<bool, RequestError> {
         let Usage { is_half, mine, waiting, most, .. } = self.current_usage(Cx::until(until))?;
-        let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_SESSIONS.min(most / 2);
+        let are_many = |sessions: u64| sessions * 4 >= most && sessions > FEW_CONNECTIONS.min(most / 2);
         if !is_half || !are_many(mine) {
             return Ok(false);
         }
@@ -69,36 +65,29 @@ impl MysqlBackend {
     fn current_usage(&self, cx: Cx) -> Result<Usage, RequestError> {
         self.with_connection(cx, usage)
     }
+}
 
-    /// Locks the row of a key for a newcomer that has found it busy this often before.
-    ///
-    /// If hundreds of clients request a key at once, each waits until the others have changed its row. So a newcomer that
-    /// does not get the row at once leaves if too few connections are left. Holders and waiters stay.
-    pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
-        let Call { key, until, cx, .. } = *call;
-        match self.lock_row(call, (busy > 0).then_some(NEWCOMER_PATIENCE)) {
-            Err(failure) if failure.is_locked_out() && !until.left().is_zero() => {}
-            locked => return locked,
-        }
-        if busy == 0 && self.current_usage(cx)?.is_crowded {
-            self.client.make_room();
-            return Err(RequestError::Server(ServerError::Crowded));
-        }
-        self.with_connection(cx, |connection, until| {
-            let [liveness, record] = self.statements.read(key);
-            let results = connection.execute(&["SELECT CONNECTION_ID()".into(), liveness, record], until)?;
-            let session = results.first().and_then(|result| result.number(0));
-            self.is_shared.store(!connection.is_session(session), Ordering::Relaxed);
-            self.parse_read(key, results.get(1..).unwrap_or_default()).map(Begun::Busy)
-        })
+impl Crowd for MysqlBackend {
+    const CROWDED: ServerError = ServerError::Crowded;
+
+    fn is_crowded(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+        Ok(usage(connection, until)?.is_crowded)
     }
 
-    /// Returns an error if too few connections are left for another waiter.
-    pub(super) fn check_room(connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
-        if usage(connection, until)?.is_crowded {
-            return Err(RequestError::Server(ServerError::Crowded));
+    fn try_lock_row(&self, call: &Call<'_>, busy: u32) -> Result<Option<Begun<Self>>, RequestError> {
+        let lock_wait = if call.is_newcomer { (busy > 0).then_some(NEWCOMER_WAIT) } else { Some(call.until.left()) };
+        match self.lock_row(call, lock_wait) {
+            Err(failure) if call.is_newcomer && failure.is_locked_out() && !call.until.left().is_zero() => Ok(None),
+            locked => locked.map(Some),
         }
-        Ok(())
+    }
+
+    fn read_busy_row(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let [liveness, record] = self.statements.read(key);
+        let results = connection.execute(&["SELECT CONNECTION_ID()".into(), liveness, record], until)?;
+        let session = results.first().and_then(|result| result.number(0));
+        self.is_shared.store(!connection.is_session(session), Ordering::Relaxed);
+        self.parse_read(key, results.get(1..).unwrap_or_default())
     }
 }
 

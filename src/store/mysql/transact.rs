@@ -22,6 +22,7 @@ use super::{MysqlBackend, Version};
 use crate::model::{Clock, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server as _, Swapped, Transactions, Write};
+use crate::store::sql::crowd::Crowd as _;
 
 /// How long the server usually waits for the next statement in a transaction.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,19 +32,13 @@ impl Transactions for MysqlBackend {
     const WRITER: Option<&str> = Some(PRESENCE);
 
     fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
-        if call.is_newcomer {
-            self.lock_row_unless_crowded(call, busy)
-        } else {
-            self.lock_row(call, Some(call.until.left()))
-        }
+        self.lock_row_unless_crowded(call, busy)
     }
 
     fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<Admission<Self>, RequestError> {
-        Ok(match Self::check_room(connection, until) {
-            Ok(()) => Admission::Granted,
-            Err(failure) if failure.is_stale() => Admission::SessionEnded,
-            Err(failure) => Admission::Refused(failure),
-        })
+        Ok(Self::admit_unless_crowded(connection, until).unwrap_or_else(|failure| {
+            if failure.is_stale() { Admission::SessionEnded } else { Admission::Refused(failure) }
+        }))
     }
 
     fn commit(

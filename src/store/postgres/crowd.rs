@@ -1,7 +1,4 @@
-//! Leaves connections to other clients.
-//!
-//! A server, and often a user, has a limited number of connections. Holders that are many connect only for their
-//! heartbeats, and a queue accepts no further waiters before it takes what those heartbeats need.
+//! Counts the connections that are in use. The server, the database and the login may each have a limit.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +7,8 @@ use super::PostgresBackend;
 use super::error::{RequestError, ServerError};
 use super::wire::connection::{Connection, QueryResult, plain};
 use crate::os::clock::{BootInstant, jitter};
-use crate::store::engine::{Admission, Begun, Call, Headroom, Server as _};
+use crate::store::engine::{Begun, Call, Headroom, Server as _};
+use crate::store::sql::crowd::{Crowd, FEW_CONNECTIONS};
 use crate::store::{Cx, lock};
 
 /// Reads a row for each limit that applies: of the server, and unless the login is a superuser, of the database and of the login.
@@ -38,72 +36,55 @@ const IS_BUSY: &str = "SELECT sum(numbackends) * 2 >= least( \
      (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()), \
      (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user)) FROM pg_stat_database";
 
-/// So many connections of dlock are never many, however low a limit is.
-const FEW_CONNECTIONS: u64 = 8;
-
 /// How long a newcomer waits for the row of a key before it checks whether too few connections are left.
-const NEWCOMER_PATIENCE: Duration = Duration::from_millis(30);
+const NEWCOMER_WAIT: Duration = Duration::from_millis(30);
 
 /// How long a holder relies on the finding that holders are many. Up to as much is added at random.
 ///
 /// To ask at each heartbeat would cost a busy server a quarter more. Holders that come back and leave again cost it connections.
 const CROWDED_SPAN: Duration = Duration::from_secs(30);
 
-impl PostgresBackend {
-    /// Locks the row of a key, and reads its record.
-    ///
-    /// If hundreds of clients request a key at once, each waits until the others have changed its row. So a newcomer that
-    /// does not get the row soon leaves if too few connections are left. Holders and waiters stay.
-    pub(super) fn lock_row_unless_crowded(&self, call: &Call<'_>) -> Result<Begun<Self>, RequestError> {
-        let Call { key, until, cx, .. } = *call;
+impl Crowd for PostgresBackend {
+    const CROWDED: ServerError = ServerError::Crowded;
+
+    fn is_crowded(connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+        Ok(usage(connection, until)?.has_no_room)
+    }
+
+    fn try_lock_row(&self, call: &Call<'_>, busy: u32) -> Result<Option<Begun<Self>>, RequestError> {
+        if busy > 0 {
+            return self.lock_row(call, true, call.until.left()).map(Some);
+        }
         // After a refusal, each second try does not lock the row for nothing. The others notice a key that is free now.
         if !call.replaces && self.was_refused.swap(false, Ordering::Relaxed) {
-            self.leave_if_crowded(cx)?;
+            self.leave_if_crowded(call.cx)?;
         }
         // A client that has lost the race to insert the row has had its turn, and does not queue again.
         let is_newcomer = call.is_newcomer && call.lost_races == 0;
-        match self.lock_row(call, false, if is_newcomer { NEWCOMER_PATIENCE } else { until.left() }) {
-            Err(failure) if failure.is_locked_out() && is_newcomer => {
-                let results = self.execute(&[plain(IS_BUSY), self.last_transactions(key)], cx)?;
-                if is_true(&results, 0) {
-                    self.leave_if_crowded(cx)?;
-                }
-                self.note_row(key, &results);
-                self.with_connection(cx, |connection, until| self.read_row(connection, key, until)).map(Begun::Busy)
-            }
-            locked => locked,
+        match self.lock_row(call, false, if is_newcomer { NEWCOMER_WAIT } else { call.until.left() }) {
+            Err(failure) if failure.is_locked_out() && is_newcomer => Ok(None),
+            locked => locked.map(Some),
         }
     }
 
-    /// Returns an error, and closes the connections, if further waiters have to try again later.
-    fn leave_if_crowded(&self, cx: Cx) -> Result<(), RequestError> {
-        if self.with_connection(cx, usage)?.has_no_room {
-            self.client.make_room();
-            return Err(RequestError::Server(ServerError::Crowded));
+    fn check_newcomer(&self, call: &Call<'_>) -> Result<(), RequestError> {
+        let results = self.execute(&[plain(IS_BUSY), self.last_transactions(call.key)], call.cx)?;
+        if is_true(&results, 0) {
+            self.leave_if_crowded(call.cx)?;
         }
+        self.note_row(call.key, &results);
         Ok(())
     }
+}
 
-    /// Refuses another waiter if too few connections are left.
-    pub(super) fn check_room(
-        &self,
-        connection: &mut Connection,
-        until: BootInstant,
-    ) -> Result<Admission<Self>, RequestError> {
-        if usage(connection, until)?.has_no_room {
-            self.was_refused.store(true, Ordering::Relaxed);
-            return Ok(Admission::Refused(RequestError::Server(ServerError::Crowded)));
-        }
-        Ok(Admission::Granted)
-    }
-
+impl PostgresBackend {
     /// Returns how many connections are left if the server is busy.
     pub(super) fn count_headroom(&self, until: BootInstant) -> Result<Option<Headroom>, RequestError> {
         Ok(self.with_connection(Cx::until(until), usage)?.headroom)
     }
 
     /// Returns whether holders should disconnect between their heartbeats.
-    pub(super) fn is_crowded(&self, until: BootInstant) -> Result<bool, RequestError> {
+    pub(super) fn holders_are_many(&self, until: BootInstant) -> Result<bool, RequestError> {
         if lock(&self.crowded_until).is_some_and(|until| !until.left().is_zero()) {
             return Ok(true);
         }

@@ -21,6 +21,7 @@ use crate::os::clock::BootInstant;
 use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server as _, Swapped, Transactions, Write};
 use crate::store::lock;
 use crate::store::net::into_text;
+use crate::store::sql::crowd::Crowd as _;
 
 /// How long the server usually waits for the next statement in a transaction.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
@@ -45,11 +46,13 @@ impl Transactions for PostgresBackend {
     const HAS_ROW_LOCKS: bool = true;
 
     fn begin(&self, call: &Call<'_>, busy: u32) -> Result<Begun<Self>, RequestError> {
-        if busy == 0 { self.lock_row_unless_crowded(call) } else { self.lock_row(call, true, call.until.left()) }
+        self.lock_row_unless_crowded(call, busy)
     }
 
     fn admit_waiter(&self, connection: &mut Connection, until: BootInstant) -> Result<Admission<Self>, RequestError> {
-        self.check_room(connection, until)
+        let admission = Self::admit_unless_crowded(connection, until)?;
+        self.was_refused.fetch_or(matches!(admission, Admission::Refused(_)), Ordering::Relaxed);
+        Ok(admission)
     }
 
     fn commit(

@@ -32,7 +32,7 @@ impl Waits for PostgresBackend {
     }
 
     fn has_many_holders(&self, until: BootInstant) -> Result<bool, RequestError> {
-        self.is_crowded(until)
+        self.holders_are_many(until)
     }
 
     fn channel(&self, wait: &Wait<'_>) -> Option<String> {
