@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 
-use crate::model::Key;
+use crate::model::{Key, hex};
 
 /// The end of the name of a key in a `file:` store.
 pub(in crate::store) const LOCK_SUFFIX: &str = ".lock";
@@ -36,13 +36,7 @@ pub(in crate::store) fn file_name(key: &Key, suffix: &str) -> String {
     if encoded.len() <= MAX_ENCODED_KEY {
         return encoded.into_owned() + suffix;
     }
-    let hash = Sha256::digest(key.as_str());
-    let mut name = format!("{}+", &encoded[..KEPT_OF_LONG_KEY]);
-    for byte in hash {
-        use std::fmt::Write as _;
-        let _ = write!(name, "{byte:02x}");
-    }
-    name + suffix
+    format!("{}+{}{suffix}", &encoded[..KEPT_OF_LONG_KEY], hex(&Sha256::digest(key.as_str())))
 }
 
 /// Returns the key for a file name, or `None` if the name does not contain the whole key.

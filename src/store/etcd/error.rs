@@ -39,7 +39,7 @@ pub(in crate::store) enum ServerError {
     /// The member refused the request.
     Refused(Refusal),
     /// An HTTP status other than 200, with a body that is not etcd's.
-    Http(u16, String),
+    Http { status: u16, text: String },
     /// The member closed a connection without TLS before it answered.
     Closed,
     /// The member, or a proxy in front of it, does not speak gRPC. It may have answered with an HTTP status other than 200.
@@ -157,7 +157,7 @@ impl RequestError {
     /// Returns the HTTP status of an answer that is not etcd's.
     pub(super) fn http_status(&self) -> Option<u16> {
         match self.cause() {
-            Self::Server(ServerError::Http(status, _) | ServerError::NoGrpc(Some(status))) => Some(*status),
+            Self::Server(ServerError::Http { status, .. } | ServerError::NoGrpc(Some(status))) => Some(*status),
             _ => None,
         }
     }
@@ -209,14 +209,12 @@ impl ClassifyError for ServerError {
         }
     }
 
-    fn without_password(address: &Address, text: &str) -> String {
-        address.without_password(text)
-    }
-
-    fn reworded(self, reword: &dyn Fn(String) -> String) -> Self {
+    fn without_password(self, address: &Address) -> Self {
         match self {
-            Self::Refused(refusal) => Self::Refused(Refusal { message: reword(refusal.message), ..refusal }),
-            Self::Http(status, text) => Self::Http(status, reword(text)),
+            Self::Refused(refusal) => {
+                Self::Refused(Refusal { message: address.without_password(&refusal.message), ..refusal })
+            }
+            Self::Http { status, text } => Self::Http { status, text: address.without_password(&text) },
             Self::AllFailed(_) | Self::Closed | Self::NoGrpc(_) | Self::NotAccepted => self,
         }
     }
@@ -233,7 +231,7 @@ impl ClassifyError for ServerError {
     fn may_be_the_server(&self) -> bool {
         match self {
             Self::Refused(refusal) => refusal.is_member_failure(),
-            Self::Http(_, text) => !is_about_common_name(text),
+            Self::Http { text, .. } => !is_about_common_name(text),
             Self::Closed | Self::NoGrpc(_) | Self::NotAccepted | Self::AllFailed(_) => true,
         }
     }
@@ -241,7 +239,7 @@ impl ClassifyError for ServerError {
     fn meaning(self, address: &Address) -> (ErrorKind, String) {
         match self {
             Self::Refused(refusal) => describe(&refusal, address),
-            Self::Http(_, text) if text.contains("HTTP request to an HTTPS server") => {
+            Self::Http { text, .. } if text.contains("HTTP request to an HTTPS server") => {
                 (ErrorKind::Refused, "it requires TLS: write 'etcds:' instead of 'etcd:' in the URL".into())
             }
             Self::Closed => (
@@ -251,7 +249,7 @@ impl ClassifyError for ServerError {
             Self::NoGrpc(None) => (ErrorKind::Unreachable, "it does not speak gRPC".into()),
             Self::NoGrpc(Some(status)) => describe_status(status, ""),
             Self::NotAccepted => (ErrorKind::Unreachable, "it accepts no requests (REFUSED_STREAM or GOAWAY)".into()),
-            Self::Http(_, text) if is_about_common_name(&text) => (
+            Self::Http { text, .. } if is_about_common_name(&text) => (
                 ErrorKind::Refused,
                 "its gateway refuses client certificates with a CommonName: use a certificate without a CommonName, \
                  or no certificate"
@@ -260,7 +258,7 @@ impl ClassifyError for ServerError {
             Self::AllFailed(why) => {
                 (ErrorKind::Unreachable, format!("the request failed on all members: {}", why.join("; ")))
             }
-            Self::Http(status, text) => describe_status(status, &text),
+            Self::Http { status, text } => describe_status(status, &text),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::lease_end::LeaseEnd;
 use super::snapshot::{LivenessKey, Snapshot};
 use super::transact::{RecordWriter, WriteOutcome, is_full};
 use super::wire::answer::{Done, Refusal};
-use super::wire::api::{self, Request};
+use super::wire::api::{self, Rpc};
 use super::wire::connection::Connection;
 use super::{EtcdBackend, lock};
 use crate::codes::log_info;
@@ -30,7 +30,7 @@ pub(super) struct Lease {
     /// The duration in whole seconds.
     seconds: u64,
     /// The request that creates it, if it does not exist yet.
-    pub(super) grant: Option<Request<Done>>,
+    pub(super) grant: Option<Rpc<Done>>,
 }
 
 impl Lease {

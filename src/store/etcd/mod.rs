@@ -24,7 +24,6 @@ mod watch;
 mod wire;
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -362,11 +361,5 @@ impl Backend for EtcdBackend {
 
     fn await_change(&self, wait: &Wait<'_>) -> Result<(), RequestError> {
         self.await_event(wait)
-    }
-}
-
-impl fmt::Debug for EtcdBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EtcdBackend").field("address", &self.address).finish_non_exhaustive()
     }
 }

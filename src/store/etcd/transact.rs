@@ -11,7 +11,7 @@ use super::error::RequestError;
 use super::notify::{Notification, cleanup, notifications};
 use super::snapshot::{Snapshot, WrittenLiveness, without_events};
 use super::wire::answer::{Done, Range, Refusal};
-use super::wire::api::{self, Compare, Operation, Request};
+use super::wire::api::{self, Compare, Operation, Rpc};
 use super::wire::connection::{Committed, Connection};
 use super::{EtcdBackend, lock};
 use super::{events, offer, overflow};
@@ -303,7 +303,7 @@ impl RecordWriter<'_> {
     pub(super) fn swap(
         &self,
         connection: &mut Connection,
-        grants: &[Request<Done>],
+        grants: &[Rpc<Done>],
         compare: Compare,
         success: Vec<Operation>,
     ) -> Result<WriteOutcome, RequestError> {

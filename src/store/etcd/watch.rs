@@ -7,7 +7,7 @@ use super::EtcdBackend;
 use super::address::{Address, range_end};
 use super::error::{RequestError, watch_canceled};
 use super::wire::answer::Range;
-use super::wire::api::{self, Request};
+use super::wire::api::{self, Rpc};
 use super::wire::connection::{Connection, WatchConnection};
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
@@ -74,7 +74,7 @@ impl EtcdObserver {
 }
 
 /// Returns a request that costs the server little.
-fn cheap_request(address: &Address) -> Request<Range> {
+fn cheap_request(address: &Address) -> Rpc<Range> {
     api::names_in(&address.keys_prefix(), &range_end(&address.keys_prefix()), 1)
 }
 

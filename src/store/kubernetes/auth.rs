@@ -34,9 +34,9 @@ pub(super) struct Credentials {
 }
 
 /// The source of the credentials of a store.
-pub(super) struct Login(Mutex<State>);
+pub(super) struct Login(Mutex<LoginState>);
 
-struct State {
+struct LoginState {
     source: Source,
     cluster: Result<Cluster, String>,
     current: Option<Arc<Credentials>>,
@@ -56,7 +56,7 @@ impl Login {
             return login;
         }
         let login =
-            Arc::new(Self(Mutex::new(State { source, cluster, current: None, refresh_at: None, running: None })));
+            Arc::new(Self(Mutex::new(LoginState { source, cluster, current: None, refresh_at: None, running: None })));
         if address.has_plugin() {
             *shared = Arc::downgrade(&login);
         }
@@ -116,7 +116,7 @@ impl Login {
     }
 }
 
-impl State {
+impl LoginState {
     /// Starts the plug-in if it is due, and takes its output if it has ended. Returns the best credentials so far.
     fn advance(&mut self) -> Result<Option<Arc<Credentials>>, RequestError> {
         let cluster = self.cluster.as_ref().map_err(|why| RequestError::Config(why.clone()))?;

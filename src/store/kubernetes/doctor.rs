@@ -41,7 +41,7 @@ impl KubernetesBackend {
         }
         let selection = api.selection(Some(name));
         api.send(connection, "list", &selection, &[], until)?.of_kind("LeaseList")?;
-        match api.watch(connection, &selection, None, until.min(BootInstant::now().after(self.watch_patience()))) {
+        match api.watch(connection, &selection, None, until.min(BootInstant::now().after(self.watch_timeout()))) {
             // Behind a proxy that holds watches back, dlock polls.
             Err(failure) if failure.is_timeout() => Ok(()),
             started => started.map(drop),

@@ -26,18 +26,9 @@ impl ClassifyError for ServerError {
 
     const SERVER: &str = "kubernetes";
     const PROTOCOL: &str = "the API of Kubernetes";
-    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
 
     fn of_tls(error: &rustls::Error) -> (ErrorKind, String) {
         tls::words(error, "certificate-authority", "client-certificate")
-    }
-
-    fn without_password(_: &Address, message: &str) -> String {
-        message.into()
-    }
-
-    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
-        self
     }
 
     fn is_unknown(&self) -> bool {

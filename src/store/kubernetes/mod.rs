@@ -19,7 +19,6 @@ mod url;
 mod wait;
 mod watch;
 
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -214,10 +213,4 @@ impl Server for KubernetesBackend {
 
 impl Overflow for KubernetesBackend {
     type Queued = ();
-}
-
-impl fmt::Debug for KubernetesBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KubernetesBackend").field("address", &self.api.address).finish_non_exhaustive()
-    }
 }

@@ -55,7 +55,7 @@ impl KubernetesBackend {
             Delivery::HeldBack { since, span } if since.after(span).left().is_zero() => (span * 4).min(POLLING.1),
             Delivery::HeldBack { .. } => return Ok(false),
         };
-        let end = until.min(BootInstant::now().after(self.watch_patience()));
+        let end = until.min(BootInstant::now().after(self.watch_timeout()));
         let events = self.api.watch(connection, &self.api.selection(Some(name)), None, end);
         let is_prompt = match events.and_then(|mut events| events.next(end)) {
             Ok(_) => true,
@@ -68,7 +68,7 @@ impl KubernetesBackend {
     }
 
     /// Returns how long the start of a watch may take.
-    pub(super) fn watch_patience(&self) -> Duration {
+    pub(super) fn watch_timeout(&self) -> Duration {
         FIRST_EVENT + *lock(&self.latency) * 4
     }
 }

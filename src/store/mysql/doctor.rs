@@ -9,13 +9,14 @@ use super::filters::Filters;
 use super::replication::{Replicas, Replication};
 use super::schema::literal;
 use super::wire::auth;
-use super::wire::connection::{Connection, QueryResult};
+use super::wire::connection::Connection;
 use crate::codes::FindingId;
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::engine::{Backend as _, Server as _};
 use crate::store::net::socket::Endpoint;
+use crate::store::sql::rows::QueryResult;
 use crate::store::sql::table::foreign_tables;
 
 /// The oldest versions of MySQL and of MariaDB that dlock supports, and the newest that it was tested with.

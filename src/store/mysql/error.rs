@@ -207,14 +207,12 @@ impl ClassifyError for ServerError {
     const PROTOCOL: &str = "the protocol of MySQL";
     const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it does not speak TLS, and 'ssl-mode' demands it");
 
-    fn without_password(address: &Address, message: &str) -> String {
-        address.without_password(message)
-    }
-
-    fn reworded(self, reword: &dyn Fn(String) -> String) -> Self {
+    fn without_password(self, address: &Address) -> Self {
         match self {
-            Self::Refused(error) => Self::Refused(SqlError { message: reword(error.message), ..error }),
-            Self::Unprepared(why) => Self::Unprepared(reword(why)),
+            Self::Refused(error) => {
+                Self::Refused(SqlError { message: address.without_password(&error.message), ..error })
+            }
+            Self::Unprepared(why) => Self::Unprepared(address.without_password(&why)),
             other => other,
         }
     }

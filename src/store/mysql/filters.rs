@@ -6,8 +6,9 @@ use std::collections::HashMap;
 
 use super::error::RequestError;
 use super::replication::if_allowed;
-use super::wire::connection::{Connection, QueryResult};
+use super::wire::connection::Connection;
 use crate::os::clock::BootInstant;
+use crate::store::sql::rows::QueryResult;
 
 /// The filters of the binary log, in the order of their columns in `SHOW BINARY LOG STATUS`, from the third on.
 const OF_LOG: [&str; 2] = ["binlog_do_db", "binlog_ignore_db"];

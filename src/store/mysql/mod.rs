@@ -23,7 +23,6 @@ mod wait;
 mod watch;
 mod wire;
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -31,11 +30,12 @@ pub use self::address::Address as MysqlAddress;
 use self::error::{RequestError, ServerError};
 use self::hosts::Hosts;
 use self::schema::{CLOCK, Statements};
-use self::wire::connection::{Connection, QueryResult};
+use self::wire::connection::Connection;
 use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
+use super::sql::rows::QueryResult;
 use super::sql::versions::LockedRows;
 use super::{Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::model::{Key, Timestamp};
@@ -254,11 +254,5 @@ impl Server for MysqlBackend {
         } else if !is_left && connection.roll_back(cx.end()) {
             self.client.keep(cx, connection);
         }
-    }
-}
-
-impl fmt::Debug for MysqlBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MysqlBackend").field("address", &self.address).finish_non_exhaustive()
     }
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 use super::error::RequestError;
 use super::presence::MIN_WAIT;
 use super::schema::MAX_ENTRY;
-use super::wire::connection::{Connection, PRESENCE, QueryResult};
+use super::wire::connection::{Connection, PRESENCE};
 use super::{MysqlBackend, Version};
 use crate::model::{Key, LevelId, Mode};
 use crate::os::clock::BootInstant;
 use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS};
 use crate::store::engine::{Call, Entry, Overflow, POLL, Place, QueueLimits, Server as _, Wait, Write};
-use crate::store::sql::rows::entries;
+use crate::store::sql::rows::{QueryResult, entries};
 
 /// How often the oldest waiters ask for the key, in case no other client moves them to the record.
 const HELP_INTERVAL: Duration = Duration::from_secs(2);

@@ -10,16 +10,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use sha2::{Digest as _, Sha256};
-
 use super::MysqlBackend;
 use super::error::RequestError;
-use super::wire::connection::{Connection, QueryResult};
+use super::wire::connection::Connection;
 use crate::codes::log_info;
 use crate::model::{Holder, Key, LevelId, LevelState, Mode, Record, Waiter};
 use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
 use crate::store::engine::{Backend as _, Wait};
+use crate::store::sql::rows::QueryResult;
+use crate::store::sql::table::hashed_name;
 
 /// MySQL waits for whole seconds, which it rounds. It does not wait at all for less than this.
 pub(super) const MIN_WAIT: Duration = Duration::from_millis(500);
@@ -32,21 +32,19 @@ impl MysqlBackend {
 
     /// Returns the name of the server's lock for which the clients that change a key queue, if it has such locks.
     pub(super) fn turnstile(&self, key: &Key) -> Option<String> {
-        (!self.lacks_named_locks.load(Ordering::Relaxed)).then(|| self.hashed_name(key.as_str()))
+        (!self.lacks_named_locks.load(Ordering::Relaxed)).then(|| self.lock_name(key.as_str()))
     }
 
-    /// Returns a name that is unique on the server. It is a hash, because others may see the list of sessions.
-    fn hashed_name(&self, text: &str) -> String {
+    /// Returns a name for a lock that is unique on the server.
+    fn lock_name(&self, text: &str) -> String {
         let table = self.address.table.prefix();
         let database = if table.contains('.') { String::new() } else { format!("{}.", self.address.access.database) };
-        let digest = Sha256::digest(format!("{database}{table}\0{text}"));
-        let first = digest.first_chunk().expect("it has 32 bytes");
-        format!("dlock_{:032x}", u128::from_be_bytes(*first))
+        hashed_name(&[&format!("{database}{table}"), text])
     }
 
     /// Returns the name of a level's presence.
     fn presence(&self, level: LevelId) -> String {
-        self.hashed_name(&level.secret())
+        self.lock_name(&level.secret())
     }
 
     /// Returns the statement with which a session takes the presence of its client, if no session has it. The result is 1 if

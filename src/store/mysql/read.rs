@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 
 use super::error::{RequestError, ServerError};
-use super::wire::connection::{Connection, QueryResult};
+use super::wire::connection::Connection;
 use super::{MysqlBackend, Version};
 use crate::model::{Key, LevelId, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::engine::{Read, Snapshot};
-use crate::store::sql::rows::{self, Row, cell};
+use crate::store::sql::rows::{self, QueryResult, Row, cell};
 
 /// Executes statements that read records. A replica must not answer them, because it may lag behind.
 pub(super) fn execute(
@@ -23,18 +23,18 @@ pub(super) fn execute(
     outwait_lock(connection, true, |connection| connection.execute(statements, until).map_err(RequestError::of_table))
 }
 
-/// Runs a `request`. If the caller `is_patient` and has no other member of a cluster, repeats it while the table is locked.
+/// Runs a `request`. If the caller `may_wait` and has no other member of a cluster, repeats it while the table is locked.
 ///
 /// The server reports such a lock after a second. A run would take so slow a refusal for an overload, and sleep long.
 pub(super) fn outwait_lock<T>(
     connection: &mut Connection,
-    is_patient: bool,
+    may_wait: bool,
     request: impl Fn(&mut Connection) -> Result<T, RequestError>,
 ) -> Result<T, RequestError> {
     let mut was_locked = false;
     loop {
         match request(connection) {
-            Err(RequestError::Server(ServerError::TableLocked)) if is_patient && connection.cluster.is_none() => {
+            Err(RequestError::Server(ServerError::TableLocked)) if may_wait && connection.cluster.is_none() => {
                 was_locked = true;
             }
             Err(failure) if was_locked && failure.is_timeout() => {

@@ -7,8 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use super::error::RequestError;
-use super::wire::connection::{Connection, QueryResult};
+use super::wire::connection::Connection;
 use crate::os::clock::BootInstant;
+use crate::store::sql::rows::QueryResult;
 
 /// The counters that matter. Each server knows some of them.
 const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Slaves_connected', 'Slave_running', \

@@ -56,7 +56,7 @@ impl Statements {
         format!("SELECT 1 FROM {} WHERE FALSE FOR UPDATE", self.records)
     }
 
-    /// Begins a transaction, locks the row of a key, and reads its record. Waits for the row if `patience` is not `None`,
+    /// Begins a transaction, locks the row of a key, and reads its record. Waits for the row if `lock_wait` is not `None`,
     /// for so many seconds. The server ends the session if the next statement does not follow in `idle` seconds.
     ///
     /// Hundreds of clients that ask for the same row would keep all processors of the server busy. So they first queue for a
@@ -64,8 +64,8 @@ impl Statements {
     /// statement fails: the number is too large. Only the row decides who changes the record.
     ///
     /// The clock and the liveness are read after the row is locked.
-    pub(super) fn lock(&self, key: &Key, turnstile: Option<&str>, patience: Option<u64>, idle: u128) -> Vec<String> {
-        let (seconds, wait) = patience.map_or((0, " NOWAIT"), |seconds| (seconds.max(1), ""));
+    pub(super) fn lock(&self, key: &Key, turnstile: Option<&str>, lock_wait: Option<u64>, idle: u128) -> Vec<String> {
+        let (seconds, wait) = lock_wait.map_or((0, " NOWAIT"), |seconds| (seconds.max(1), ""));
         let limits = format!("SET SESSION wait_timeout = {idle}, innodb_lock_wait_timeout = {}", seconds.max(1));
         let pass = turnstile.map(|turnstile| {
             format!("SELECT 9223372036854775807 + IF(GET_LOCK('{turnstile}', {seconds}) <=> 1, 0, 1)")

@@ -114,20 +114,20 @@ impl Transactions for MysqlBackend {
 }
 
 impl MysqlBackend {
-    /// Locks the row of a key, and reads its record. Waits for the row for up to `patience`, or not at all.
-    pub(super) fn lock_row(&self, call: &Call<'_>, patience: Option<Duration>) -> Result<Begun<Self>, RequestError> {
+    /// Locks the row of a key, and reads its record. Waits for the row for up to `lock_wait`, or not at all.
+    pub(super) fn lock_row(&self, call: &Call<'_>, lock_wait: Option<Duration>) -> Result<Begun<Self>, RequestError> {
         let key = call.key;
         let mut sent = None;
         let (connection, snapshot) = self.take_connection(Self::WRITER, call.cx, |connection, until| {
             sent.get_or_insert_with(BootInstant::now);
             // The server counts whole seconds. If this is too long, the client gives up first.
-            let patience = patience.map(|patience| patience.min(until.left()).as_secs());
+            let lock_wait = lock_wait.map(|lock_wait| lock_wait.min(until.left()).as_secs());
             connection.turnstile = self.turnstile(key);
             let mut statements = if connection.is_galera {
                 self.statements.read_to_change(key)
             } else {
                 let idle = self.client.idle_limit(IDLE_TIMEOUT, until).as_millis().div_ceil(1000);
-                self.statements.lock(key, connection.turnstile.as_deref(), patience, idle)
+                self.statements.lock(key, connection.turnstile.as_deref(), lock_wait, idle)
             };
             statements.insert(0, self.statements.await_table());
             // A holder goes on without the index: its row exists. The index is read after the row, because another session

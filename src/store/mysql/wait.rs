@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use super::error::RequestError;
 use super::presence::{MIN_WAIT, awaited};
-use super::wire::connection::{Connection, QueryResult};
+use super::wire::connection::Connection;
 use super::{MysqlBackend, Version};
 use crate::model::{LevelId, LevelState, Record, Timestamp};
 use crate::os::clock::{self, BootInstant};
 use crate::store::engine::{Headroom, POLL, Read, Server as _, Sleep, Snapshot, Wait, Waits, Woken};
+use crate::store::sql::rows::QueryResult;
 
 /// The shortest time between two polls. It grows with the time since the last change.
 const MIN_PAUSE: Duration = Duration::from_millis(5);

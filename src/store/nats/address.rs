@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::model::{Key, LevelId};
+use crate::model::{Key, LevelId, hex};
 use crate::secret::Secret;
 use crate::store::net::address;
 use crate::store::net::socket::Endpoint;
@@ -153,13 +153,7 @@ impl Bucket {
     ///
     /// It contains a hash instead of the lease's ID, because every user who may subscribe can see it.
     pub(super) fn level_subject(&self, level: LevelId) -> String {
-        let digest = Sha256::digest(level.secret());
-        let (half, _) = digest.split_at(16);
-        format!(
-            "dlock.{}.to.{:032x}",
-            self.name,
-            half.iter().fold(0, |number: u128, byte| number << 8 | u128::from(*byte))
-        )
+        format!("dlock.{}.to.{}", self.name, hex(&Sha256::digest(level.secret())[..16]))
     }
 
     /// Returns the prefix of the subjects on which changes of keys are announced.

@@ -7,13 +7,13 @@
 //! If a user deletes the bucket, the next read on each open connection comes without a check.
 
 use super::error::RequestError;
-use super::wire::connection::{Connection, Request, ServerInfo};
+use super::wire::connection::{ApiRequest, Connection, ServerInfo};
 use super::{NatsBackend, schema};
 use crate::os::clock::BootInstant;
 
 impl NatsBackend {
     /// Returns the request for the state of the bucket, or `None` if reads on this server need no check.
-    pub(super) fn creation_check(&self, server: &ServerInfo) -> Option<Request> {
+    pub(super) fn creation_check(&self, server: &ServerInfo) -> Option<ApiRequest> {
         server.is_old_and_single().then(|| schema::info_request(&self.address))
     }
 

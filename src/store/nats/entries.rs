@@ -11,7 +11,7 @@ use super::NatsBackend;
 use super::error::RequestError;
 use super::swap::{parse_swap_reply, swap};
 use super::value::{Snapshot, Value, Version, swap_headers};
-use super::wire::connection::{Connection, Request, plain};
+use super::wire::connection::{ApiRequest, Connection, plain};
 use crate::codes::log_info;
 use crate::model::{Key, LevelId, Record};
 use crate::os::clock::{BootInstant, jitter};
@@ -145,20 +145,20 @@ impl NatsBackend {
         }
     }
 
-    fn get_end(&self, key: &Key) -> Request {
+    fn get_end(&self, key: &Key) -> ApiRequest {
         self.get(&self.address.bucket.overflow(key, END))
     }
 
-    fn set_end(&self, snapshot: &Snapshot, number: u64, sequence: u64) -> Request {
+    fn set_end(&self, snapshot: &Snapshot, number: u64, sequence: u64) -> ApiRequest {
         let bucket = &self.address.bucket;
         let subject = bucket.publish_subject(&bucket.overflow(&snapshot.current.key, END));
         self.swap_request(snapshot, subject, &numbered(number, ""), sequence)
     }
 
     /// Returns a request to replace the message with this `sequence` number.
-    fn swap_request(&self, snapshot: &Snapshot, subject: String, text: &str, sequence: u64) -> Request {
+    fn swap_request(&self, snapshot: &Snapshot, subject: String, text: &str, sequence: u64) -> ApiRequest {
         let headers = swap_headers(snapshot, &self.address.bucket.stream(), sequence, None);
-        Request { headers, ..plain(subject, text) }
+        ApiRequest { headers, ..plain(subject, text) }
     }
 
     /// Returns the subject to publish to, so that the bucket stores the entry with this number.
@@ -167,7 +167,7 @@ impl NatsBackend {
         bucket.publish_subject(&bucket.overflow(key, &(number % SLOTS).to_string()))
     }
 
-    fn get_entry(&self, key: &Key, number: u64) -> Request {
+    fn get_entry(&self, key: &Key, number: u64) -> ApiRequest {
         self.get(&self.address.bucket.overflow(key, &(number % SLOTS).to_string()))
     }
 
@@ -179,7 +179,7 @@ impl NatsBackend {
         numbers: Range<u64>,
         until: BootInstant,
     ) -> Result<Vec<String>, RequestError> {
-        let slots: Vec<Request> = numbers.clone().map(|number| self.get_entry(key, number)).collect();
+        let slots: Vec<ApiRequest> = numbers.clone().map(|number| self.get_entry(key, number)).collect();
         let replies = connection.request(&slots, until)?;
         let mut entries = Vec::new();
         for (number, slot) in numbers.zip(replies) {
@@ -194,7 +194,7 @@ impl NatsBackend {
     pub(super) fn shorten_entries(&self, connection: &mut Connection, write: &Write<'_, Version>) {
         let Call { key, until, .. } = *write.call;
         let request = |number| plain(self.slot(key, number), numbered(number, ""));
-        let requests: Vec<Request> =
+        let requests: Vec<ApiRequest> =
             write.overflow.gone.iter().filter_map(|entry| number(entry)).map(request).collect();
         if requests.is_empty() {
             return;

@@ -23,8 +23,8 @@ pub(in crate::store) enum ServerError {
     NoJetStream,
     /// An error reply of JetStream.
     Refused(ApiError),
-    /// The record is too large for a message: its size and the limit, in bytes.
-    TooLarge(usize, usize),
+    /// The record is too large for a message. The `limit` is in bytes, too.
+    TooLarge { bytes: usize, limit: usize },
     /// The bucket does not exist and the user may not create it, for this reason.
     Unprepared(String),
     /// The bucket does not exist, and the server does not report its time without one.
@@ -106,15 +106,13 @@ impl ClassifyError for ServerError {
     const PROTOCOL: &str = "the protocol of NATS";
     const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it does not speak TLS, and 'nats+tls:' demands it");
 
-    fn without_password(address: &Address, text: &str) -> String {
-        address.without_password(text)
-    }
-
-    fn reworded(self, reword: &dyn Fn(String) -> String) -> Self {
+    fn without_password(self, address: &Address) -> Self {
         match self {
-            Self::Protocol(text) => Self::Protocol(reword(text)),
-            Self::Refused(error) => Self::Refused(ApiError { description: reword(error.description), ..error }),
-            Self::Unprepared(why) => Self::Unprepared(reword(why)),
+            Self::Protocol(text) => Self::Protocol(address.without_password(&text)),
+            Self::Refused(error) => {
+                Self::Refused(ApiError { description: address.without_password(&error.description), ..error })
+            }
+            Self::Unprepared(why) => Self::Unprepared(address.without_password(&why)),
             other => other,
         }
     }
@@ -131,7 +129,7 @@ impl ClassifyError for ServerError {
         match self {
             // Any other protocol error closes the connection, perhaps after the server has done what it was asked for.
             Self::Protocol(text) => is_missing_permission(text),
-            Self::Refused(_) | Self::Unavailable | Self::TooLarge(..) => true,
+            Self::Refused(_) | Self::Unavailable | Self::TooLarge { .. } => true,
             _ => false,
         }
     }
@@ -163,7 +161,7 @@ impl ClassifyError for ServerError {
                 ErrorKind::Unfit,
                 "it has no JetStream for this account; start it with '-js', or enable JetStream for the account".into(),
             ),
-            Self::TooLarge(bytes, limit) => (
+            Self::TooLarge { bytes, limit } => (
                 ErrorKind::Unfit,
                 format!(
                     "too many clients wait for the key: its record has {bytes} bytes, and the limit is {limit}; \

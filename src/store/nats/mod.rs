@@ -21,7 +21,6 @@ mod wait;
 mod watch;
 mod wire;
 
-use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -250,11 +249,5 @@ impl Server for NatsBackend {
         let Swapped::Written(version) = self.write_record(connection, write)? else { return Ok(Swapped::Lost) };
         self.shorten_entries(connection, write);
         Ok(if self.withdraw(connection, write)? { Swapped::Lost } else { Swapped::Written(version) })
-    }
-}
-
-impl fmt::Debug for NatsBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NatsBackend").field("address", &self.address).finish_non_exhaustive()
     }
 }

@@ -23,7 +23,7 @@ use super::error::{RequestError, ServerError};
 use super::schema::{self, StreamInfo};
 use super::swap::parse_write_reply;
 use super::value::{Snapshot, Value, Version, clock_offset, converted, read_liveness};
-use super::wire::connection::{Connection, Request, plain};
+use super::wire::connection::{ApiRequest, Connection, plain};
 use crate::model::{Key, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::api::error::no_record;
@@ -108,12 +108,12 @@ impl NatsBackend {
     }
 
     /// Returns a request to store a message whose timestamp tells the time of an old server.
-    pub(super) fn tick_request(&self) -> Request {
+    pub(super) fn tick_request(&self) -> ApiRequest {
         plain(self.address.bucket.publish_subject(&self.address.bucket.clock()), "")
     }
 
     /// Returns a request for the last message under a subject. The leader of the stream answers it.
-    pub(super) fn get(&self, subject: &str) -> Request {
+    pub(super) fn get(&self, subject: &str) -> ApiRequest {
         plain(self.address.bucket.stream_api("MSG.GET"), serde_json::json!({ "last_by_subj": subject }).to_string())
     }
 

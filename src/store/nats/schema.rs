@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::address::{Address, Bucket, Storage};
 use super::error::{ApiError, RequestError, ServerError};
-use super::wire::connection::{Connection, Request, plain};
+use super::wire::connection::{ApiRequest, Connection, plain};
 use crate::model::Timestamp;
 use crate::os::clock::BootInstant;
 use crate::store::api::error::shown;
@@ -28,7 +28,7 @@ const DEMANDED_SIZE: u64 = 64 << 20;
 pub(super) struct StreamInfo {
     pub(super) error: Option<ApiError>,
     pub(super) config: Config,
-    pub(super) state: State,
+    pub(super) state: StreamState,
     pub(super) cluster: Option<Cluster>,
     /// The leader's time of the reply. Servers before 2.10 do not report it.
     ts: Option<String>,
@@ -61,7 +61,7 @@ pub(super) struct Config {
 /// The state of a stream.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct State {
+pub(super) struct StreamState {
     pub(super) last_seq: u64,
     /// The size of all records, in bytes.
     pub(super) bytes: u64,
@@ -202,7 +202,7 @@ pub(super) fn fault(config: &Config, bucket: &Bucket) -> Option<String> {
 }
 
 /// Returns the request for the properties of the bucket's stream.
-pub(super) fn info_request(address: &Address) -> Request {
+pub(super) fn info_request(address: &Address) -> ApiRequest {
     plain(address.bucket.stream_api("INFO"), "")
 }
 

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::error::{ApiError, RequestError, ServerError};
-use super::wire::connection::{Connection, Request};
+use super::wire::connection::{ApiRequest, Connection};
 use crate::os::clock::BootInstant;
 
 /// The reply to a write.
@@ -19,7 +19,7 @@ pub(super) struct WriteReply {
 /// Returns `None` if another client has written in the meantime.
 pub(super) fn swap(
     connection: &mut Connection,
-    request: Request,
+    request: ApiRequest,
     until: BootInstant,
 ) -> Result<Option<u64>, RequestError> {
     parse_swap_reply(&connection.request(&[request], until)?[0])

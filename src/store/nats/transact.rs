@@ -10,7 +10,7 @@ use super::error::{RequestError, ServerError};
 use super::schema;
 use super::swap::swap;
 use super::value::{Snapshot, Version, encode_liveness, read_liveness, swap_headers};
-use super::wire::connection::{Connection, Request, plain};
+use super::wire::connection::{ApiRequest, Connection, plain};
 use crate::codes::log_info;
 use crate::model::{LevelId, Timestamp};
 use crate::os::clock::BootInstant;
@@ -90,11 +90,11 @@ impl NatsBackend {
             if latest.is_none_or(|latest| latest.version.sequence != before.version.sequence) {
                 return Ok(Swapped::Lost);
             }
-            return Err(RequestError::Server(ServerError::TooLarge(payload.len(), limit)).unchanged());
+            return Err(RequestError::Server(ServerError::TooLarge { bytes: payload.len(), limit }).unchanged());
         }
         let bucket = &self.address.bucket;
         let headers = swap_headers(before, &bucket.stream(), before.version.sequence, before.version.stream);
-        let request = Request { headers, ..plain(bucket.publish_subject(&bucket.record(key)), payload) };
+        let request = ApiRequest { headers, ..plain(bucket.publish_subject(&bucket.record(key)), payload) };
         let Some(sequence) = swap(connection, request, until)? else { return Ok(Swapped::Lost) };
         // The rest is optional: without a notification, other clients notice the change later.
         if let Err(failure) = self.notify(connection, write) {
@@ -174,6 +174,6 @@ impl NatsBackend {
         let bucket = &self.address.bucket;
         let subject = bucket.publish_subject(&bucket.liveness(&snapshot.current.key));
         let headers = swap_headers(snapshot, &bucket.stream(), sequence, None);
-        Ok(swap(connection, Request { headers, ..plain(subject, encode_liveness(liveness)) }, until)?.is_some())
+        Ok(swap(connection, ApiRequest { headers, ..plain(subject, encode_liveness(liveness)) }, until)?.is_some())
     }
 }

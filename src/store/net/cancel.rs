@@ -43,9 +43,7 @@ impl CancelToken {
         self.event()
             .is_some_and(|event| matches!(poll(&mut [PollFd::new(event, PollFlags::POLLIN)], PollTimeout::ZERO), Ok(1)))
     }
-}
 
-impl CancelToken {
     /// Returns a file descriptor that is readable while reads are cancelled.
     pub(in crate::store) fn event(&self) -> Option<BorrowedFd<'_>> {
         self.event.as_ref().map(|event| event.as_fd())

@@ -18,9 +18,9 @@ pub(in crate::store) enum RequestError<S> {
     /// The request failed before it could change anything.
     Unchanged(Box<Self>),
     /// The request to this server failed.
-    AtServer(Endpoint, Box<Self>),
+    AtServer { server: Endpoint, failure: Box<Self> },
     /// The request failed, and was not sent to this later server of the URL, which may be a second store.
-    PassedOver(Endpoint, Box<Self>),
+    PassedOver { server: Endpoint, failure: Box<Self> },
     /// Connecting, sending or receiving failed.
     Io(io::Error),
     /// The complete answer did not come in time.
@@ -61,7 +61,7 @@ pub(in crate::store) trait ClassifyError: Sized {
     }
 
     /// The error for a server that does not support TLS.
-    const NO_TLS: (ErrorKind, &str);
+    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
 
     /// What messages call the protocol of such a server.
     const PROTOCOL: &str;
@@ -76,11 +76,10 @@ pub(in crate::store) trait ClassifyError: Sized {
         tls::words(error, "?ca=FILE", "?cert=FILE&key=FILE")
     }
 
-    /// Removes the credentials of `address` from a server's message, which may repeat them.
-    fn without_password(address: &Self::Address, message: &str) -> String;
-
-    /// Applies `reword` to the texts that come from the server.
-    fn reworded(self, reword: &dyn Fn(String) -> String) -> Self;
+    /// Hides the texts of the server that repeat the password of the address.
+    fn without_password(self, _: &Self::Address) -> Self {
+        self
+    }
 
     /// Returns whether the server announced that it closes the connection.
     fn is_farewell(&self) -> bool {
@@ -208,8 +207,8 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns the server that the request was sent to, if known.
     pub(in crate::store) fn server(&self) -> Option<&Endpoint> {
         match self {
-            Self::AtServer(server, _) => Some(server),
-            Self::Unchanged(failure) | Self::PassedOver(_, failure) => failure.server(),
+            Self::AtServer { server, .. } => Some(server),
+            Self::Unchanged(failure) | Self::PassedOver { failure, .. } => failure.server(),
             _ => None,
         }
     }
@@ -217,7 +216,9 @@ impl<S: ClassifyError> RequestError<S> {
     /// Returns the error without the information about the server and about changes.
     pub(in crate::store) fn cause(&self) -> &Self {
         match self {
-            Self::AtServer(_, failure) | Self::PassedOver(_, failure) | Self::Unchanged(failure) => failure.cause(),
+            Self::AtServer { failure, .. } | Self::PassedOver { failure, .. } | Self::Unchanged(failure) => {
+                failure.cause()
+            }
             failure => failure,
         }
     }
@@ -225,15 +226,15 @@ impl<S: ClassifyError> RequestError<S> {
     /// Adds the server to the error, unless it names one.
     pub(in crate::store) fn at_server(self, server: &Endpoint) -> Self {
         match self {
-            Self::AtServer(..) => self,
-            error => Self::AtServer(server.clone(), error.into()),
+            Self::AtServer { .. } => self,
+            error => Self::AtServer { server: server.clone(), failure: error.into() },
         }
     }
 
     /// Adds the information that dlock has not used this later server, if there is one.
     pub(in crate::store) fn passing_over(self, server: Option<Endpoint>) -> Self {
         match server {
-            Some(server) => Self::PassedOver(server, self.into()),
+            Some(server) => Self::PassedOver { server, failure: self.into() },
             None => self,
         }
     }
@@ -243,7 +244,9 @@ impl<S: ClassifyError> RequestError<S> {
     /// The server has answered before, so a timeout only means that the time was too short for another try.
     pub(in crate::store) fn after_lost_writes(self) -> Self {
         match self {
-            Self::AtServer(server, failure) => Self::AtServer(server, failure.after_lost_writes().into()),
+            Self::AtServer { server, failure } => {
+                Self::AtServer { server, failure: failure.after_lost_writes().into() }
+            }
             Self::Unchanged(failure) => Self::Unchanged(failure.after_lost_writes().into()),
             Self::Timeout => Self::Contended,
             error => error,
@@ -269,8 +272,8 @@ impl<S: ClassifyError> RequestError<S> {
             Self::Rationed(failure) => {
                 return StoreError { kind: ErrorKind::Contended, ..failure.describe(name, address) };
             }
-            Self::AtServer(server, failure) => return failure.describe(&S::server_name(address, &server), address),
-            Self::PassedOver(server, failure) => {
+            Self::AtServer { server, failure } => return failure.describe(&S::server_name(address, &server), address),
+            Self::PassedOver { server, failure } => {
                 let error = failure.describe(name, address);
                 let message =
                     format!("{error}; {server} takes writes, but was passed over, because it may be a second store");
@@ -278,9 +281,7 @@ impl<S: ClassifyError> RequestError<S> {
             }
             // Only the server's own texts can repeat a password. In dlock's texts, a short password could match
             // ordinary words.
-            Self::Server(reported) => {
-                reported.reworded(&|message| S::without_password(address, &message)).meaning(address)
-            }
+            Self::Server(reported) => reported.without_password(address).meaning(address),
             Self::Io(error) if stream::is_end(&error) => (ErrorKind::Unreachable, CLOSED.into()),
             Self::Io(error) => (ErrorKind::Unreachable, sys::words(&error)),
             Self::Timeout => (ErrorKind::Unreachable, "it did not answer in time".into()),

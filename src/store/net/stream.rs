@@ -51,9 +51,7 @@ impl Stream {
         let peer = self.wire().socket.peer_addr().ok().and_then(|peer| peer.as_socket());
         peer.is_some_and(|peer| !peer.ip().to_canonical().is_loopback())
     }
-}
 
-impl Stream {
     /// Returns whether others on the network could read the traffic.
     pub(in crate::store) fn can_be_read(&mut self) -> bool {
         matches!(self, Self::Plain(_)) && self.is_from_outside()
@@ -143,30 +141,7 @@ impl DeadlineSocket {
 
     /// Waits until there is data or the connection is closed. Returns false if neither happens within `span`.
     pub(in crate::store) fn is_readable(&self, span: Duration) -> bool {
-        self.poll_readable(None, span)
-    }
-
-    /// Does the same, but also returns false once reads are cancelled.
-    fn is_readable_unless_cancelled(&self, span: Duration) -> bool {
-        self.poll_readable(self.hurry.event(), span)
-    }
-
-    fn poll_readable(&self, cancel_fd: Option<BorrowedFd>, span: Duration) -> bool {
-        let until = BootInstant::now().after(span);
-        let socket = PollFd::new(self.socket.as_fd(), PollFlags::POLLIN);
-        let mut fds: Vec<PollFd> =
-            std::iter::once(socket).chain(cancel_fd.map(|fd| PollFd::new(fd, PollFlags::POLLIN))).collect();
-        loop {
-            // The timeout of poll() is in milliseconds. Round it up, so that the loop does not spin.
-            let left = until.left().as_micros().div_ceil(1000);
-            let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-            match poll(&mut fds, left) {
-                Ok(0) if until.left().is_zero() => return false,
-                Ok(0) | Err(Errno::EINTR) => {}
-                // If there is an error, the next read will report it.
-                Ok(_) | Err(_) => return fds[0].any() != Some(false),
-            }
-        }
+        first_readable(&[self.socket.as_fd()], span).is_some()
     }
 
     /// Repeats `work` if a signal interrupts it, and passes the time that is left until the deadline.
@@ -191,7 +166,9 @@ impl DeadlineSocket {
 impl Read for DeadlineSocket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.with_deadline(|wire, left| {
-            if wire.hurry.event().is_some() && !wire.is_readable_unless_cancelled(left.unwrap_or_default()) {
+            if let Some(cancelled) = wire.hurry.event()
+                && first_readable(&[wire.socket.as_fd(), cancelled], left.unwrap_or_default()) != Some(0)
+            {
                 return Err(io::ErrorKind::TimedOut.into());
             }
             wire.socket.set_read_timeout(left)?;
@@ -211,6 +188,22 @@ impl Write for DeadlineSocket {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Waits for up to `span` until one of these descriptors has data or is closed, and returns its index.
+pub(in crate::store) fn first_readable(fds: &[BorrowedFd], span: Duration) -> Option<usize> {
+    let until = BootInstant::now().after(span);
+    let mut fds: Vec<PollFd> = fds.iter().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();
+    while !fds.is_empty() {
+        // The timeout of poll() is in milliseconds. Round it up, so that the loop does not spin.
+        let left = PollTimeout::try_from(until.left().as_micros().div_ceil(1000)).unwrap_or(PollTimeout::MAX);
+        match poll(&mut fds, left) {
+            Ok(0) if until.left().is_zero() => break,
+            Ok(0) | Err(Errno::EINTR) => {}
+            Ok(_) | Err(_) => return fds.iter().position(|fd| fd.any() != Some(false)),
+        }
+    }
+    None
 }
 
 /// Returns whether an error means that the connection was closed, for example by a restart of the server.

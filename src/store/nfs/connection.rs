@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::{Reported, RequestError};
 use super::helper::{LAST_SWEEP, NAME};
-use super::protocol::{HELPER_ARGUMENT, Request};
+use super::protocol::{HELPER_ARGUMENT, HelperRequest};
 use crate::os::channel;
 use crate::os::clock::BootInstant;
 use crate::os::{process, signal, sys};
@@ -29,9 +29,9 @@ use crate::store::{ErrorKind, StoreError, lock};
 /// How often dlock looks whether the helper has ended.
 const END_POLL: Duration = Duration::from_micros(500);
 
-static HELPER: Mutex<State> = Mutex::new(State::NotStarted);
+static HELPER: Mutex<HelperState> = Mutex::new(HelperState::NotStarted);
 
-enum State {
+enum HelperState {
     NotStarted,
     Running(Helper),
     /// dlock is about to exit, so its other threads must not start a helper.
@@ -83,8 +83,8 @@ impl Helper {
 /// Ends the helper, if this process has started one.
 pub(crate) fn end_helper() {
     let mut state = lock(&HELPER);
-    if matches!(*state, State::Running(_))
-        && let State::Running(helper) = mem::replace(&mut *state, State::Ended)
+    if matches!(*state, HelperState::Running(_))
+        && let HelperState::Running(helper) = mem::replace(&mut *state, HelperState::Ended)
     {
         helper.end();
     }
@@ -97,16 +97,16 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
     let hand_to = |helper: &Helper| channel::send(&helper.control, &path.as_os_str(), &other_end);
     let mut state = lock(&HELPER);
     match &*state {
-        State::Running(helper) => match hand_to(helper) {
+        HelperState::Running(helper) => match hand_to(helper) {
             Err(error) if stream::is_end(&error) => {}
             sent => return sent.map(|()| socket),
         },
-        State::Ended => return Err(io::ErrorKind::BrokenPipe.into()),
-        State::NotStarted => {}
+        HelperState::Ended => return Err(io::ErrorKind::BrokenPipe.into()),
+        HelperState::NotStarted => {}
     }
     let helper = Helper::start()?;
     let sent = hand_to(&helper);
-    if let State::Running(killed) = mem::replace(&mut *state, State::Running(helper)) {
+    if let HelperState::Running(killed) = mem::replace(&mut *state, HelperState::Running(helper)) {
         killed.end();
     }
     sent.map(|()| socket)
@@ -127,7 +127,7 @@ impl Connection {
     /// Sends a request, and waits for its reply.
     pub(super) fn ask<T: DeserializeOwned>(
         &mut self,
-        request: &Request,
+        request: &HelperRequest,
         until: BootInstant,
     ) -> Result<T, RequestError> {
         let line = serde_json::to_string(request).map_err(io::Error::from)? + "\n";

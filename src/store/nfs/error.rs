@@ -43,19 +43,10 @@ impl ClassifyError for Reported {
     type Address = NfsAddress;
 
     const SERVER: &str = "nfs";
-    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Unfit, "only the mount can encrypt NFS");
     const PROTOCOL: &str = "the protocol of dlock's helper process";
 
     fn server_name(address: &NfsAddress, _: &Endpoint) -> String {
         address.to_string()
-    }
-
-    fn without_password(_: &NfsAddress, message: &str) -> String {
-        message.into()
-    }
-
-    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
-        self
     }
 
     fn is_definite(&self) -> bool {

@@ -28,7 +28,7 @@ use self::connection::Connection;
 pub(crate) use self::connection::end_helper;
 use self::error::{Reported, RequestError};
 pub(crate) use self::helper::serve_if_asked;
-use self::protocol::{Found, Head, Listed, Request};
+use self::protocol::{Found, Head, HelperRequest, Listed};
 use self::transact::Version;
 pub(crate) use self::url::NfsAddress;
 use crate::model::{Key, Timestamp};
@@ -65,7 +65,7 @@ impl NfsBackend {
         if let Some(last) = lock(&self.last_time).filter(|last| sent.since(last.sent) < max_age) {
             return Ok(last);
         }
-        let shown: Timestamp = connection.ask(&Request::Time, until)?;
+        let shown: Timestamp = connection.ask(&HelperRequest::Time, until)?;
         // Some file systems keep only whole seconds.
         let grain = if shown.micros().is_multiple_of(1_000_000) { Duration::from_secs(1) } else { FINE_GRAIN };
         Ok(*lock(&self.last_time).insert(CoarseTime { shown, grain, sent }))
@@ -108,7 +108,7 @@ impl Backend for NfsBackend {
     }
 
     fn list_page(&self, cx: Cx, _: Scope, from: Option<&str>) -> Result<Page, RequestError> {
-        let request = Request::List { from: from.and_then(|from| from.parse().ok()).unwrap_or_default() };
+        let request = HelperRequest::List { from: from.and_then(|from| from.parse().ok()).unwrap_or_default() };
         let Listed { keys, unusable, next } =
             self.with_connection(cx, |connection, until| connection.ask(&request, until))?;
         let unnamed = unusable.into_iter().map(|(key, why)| (key, self.error(RequestError::Invalid(why))));
@@ -122,7 +122,7 @@ impl Backend for NfsBackend {
 
     fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
         let facts =
-            self.with_connection(self.context(), |connection, until| connection.ask(&Request::Examine, until))?;
+            self.with_connection(self.context(), |connection, until| connection.ask(&HelperRequest::Examine, until))?;
         Ok(doctor::diagnose(&self.address, &facts, silence))
     }
 
@@ -138,7 +138,7 @@ impl Backend for NfsBackend {
     }
 
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
-        let request = Request::SetUp { may_be_local: self.address.may_be_local };
+        let request = HelperRequest::SetUp { may_be_local: self.address.may_be_local };
         self.with_connection(Cx::until(until), |connection, until| connection.ask(&request, until))
             .map(|()| SetupOutcome::Ready)
     }
@@ -155,7 +155,7 @@ impl ListVersions for NfsBackend {
         let mut heads = BTreeMap::new();
         for key in self.keys()? {
             let known = known.get(&key).copied();
-            let request = Request::Read { key: key.clone(), known };
+            let request = HelperRequest::Read { key: key.clone(), known };
             let head =
                 match self.with_connection(self.context(), |connection, until| connection.ask(&request, until))? {
                     Found::Known => known,

@@ -13,7 +13,7 @@ pub(super) const HELPER_ARGUMENT: &str = "--serve-nfs-calls";
 
 /// A request. Its reply is a `Result` with an error or the named value.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum HelperRequest {
     /// Makes the store unless it exists.
     SetUp { may_be_local: bool },
     /// Returns the server's time.

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use super::NfsBackend;
 use super::connection::Connection;
 use super::error::RequestError;
-use super::protocol::{Found, Head, Renamed, Request, Swap};
+use super::protocol::{Found, Head, HelperRequest, Renamed, Swap};
 use crate::model::{Key, Record, RecordError};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
@@ -51,7 +51,7 @@ impl NfsBackend {
         // The time comes first, so that other clients have less time to write between this read and the next write.
         let time = self.time(connection, time_age, until)?;
         self.client.clock.note_coarse(time);
-        let request = Request::Read { key: key.clone(), known: last.and_then(|last| last.version.head) };
+        let request = HelperRequest::Read { key: key.clone(), known: last.and_then(|last| last.version.head) };
         let (record, version) = match connection.ask(&request, until)? {
             Found::Nothing => (None, Version::default()),
             Found::Known => {
@@ -78,7 +78,7 @@ impl NfsBackend {
         let id = writes.add()?;
         let to = Head::after(from)?;
         let contents = serde_json::to_string(&Stored { record, writes: writes.clone() }).map_err(io::Error::from)?;
-        match connection.ask(&Request::Swap(Swap { key: record.key.clone(), from, to, contents }), until)? {
+        match connection.ask(&HelperRequest::Swap(Swap { key: record.key.clone(), from, to, contents }), until)? {
             Renamed::Yes => return Ok(Swapped::Written(Some(Version { head: Some(to), writes }))),
             Renamed::No => return Ok(Swapped::Lost),
             Renamed::Maybe => {}
@@ -121,7 +121,7 @@ impl Server for NfsBackend {
         until: BootInstant,
     ) -> Result<bool, RequestError> {
         let head = snapshot.version.head.ok_or(RequestError::Protocol)?;
-        connection.ask(&Request::Delete { key: snapshot.current.key.clone(), head }, until)
+        connection.ask(&HelperRequest::Delete { key: snapshot.current.key.clone(), head }, until)
     }
 
     fn swap(

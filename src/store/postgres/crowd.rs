@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use super::PostgresBackend;
 use super::error::{RequestError, ServerError};
-use super::wire::connection::{Connection, QueryResult, plain};
+use super::wire::connection::{Connection, plain};
 use crate::os::clock::{BootInstant, jitter};
 use crate::store::engine::{Begun, Call, Headroom, Server as _};
 use crate::store::sql::crowd::{Crowd, FEW_CONNECTIONS};
+use crate::store::sql::rows::QueryResult;
 use crate::store::{Cx, lock};
 
 /// Reads a row for each limit that applies: of the server, and unless the login is a superuser, of the database and of the login.

@@ -115,8 +115,7 @@ impl PostgresBackend {
         let neighbours = with(NEIGHBOURS, [tables.value(3).unwrap_or_default().trim_matches('"').into()]);
         let neighbours = connection.execute(&[neighbours], self.until())?.pop().unwrap_or_default().rows;
         let pair = |row: &Vec<Option<String>>| Some((row.first()?.clone()?, row.get(1)?.clone()?));
-        let number = |column: usize| state.value(column).and_then(|count| count.parse().ok()).unwrap_or(0);
-        let is_standby = state.value(0) == Some("t");
+        let is_standby = state.is_true(0);
         if !is_standby {
             // This tests whether notifications arrive.
             self.with_connection(self.context(), |connection, until| {
@@ -127,12 +126,12 @@ impl PostgresBackend {
             settings: settings.rows.iter().filter_map(pair).collect(),
             is_standby,
             is_subscribed: self.is_subscribed(connection, self.until())?,
-            standbys: number(1),
-            clients: number(2),
+            standbys: state.number(1).unwrap_or(0),
+            clients: state.number(2).unwrap_or(0),
             must_poll: self.must_poll(),
             is_exposed: connection.stream.can_be_read(),
-            has_tables: tables.value(0) == Some("t"),
-            may_use: tables.value(1) == Some("t"),
+            has_tables: tables.is_true(0),
+            may_use: tables.is_true(1),
             may_create: tables.value(2).map(|may| may == "t"),
             schema: tables.value(3).map(shown),
             elsewhere: found.elsewhere,

@@ -165,10 +165,10 @@ impl RequestError {
         ["55P03", "57014"].contains(&self.code()) && !is_table
     }
 
-    /// Returns whether another session may not have the error: the server is a standby, or it or a pooler is in trouble.
+    /// Returns whether another session may not have the error: the server is a standby, or it or a pooler has failed.
     pub(super) fn needs_new_connection(&self) -> bool {
-        let is_trouble = matches!(self.cause(), Self::Server(ServerError::Refused(error)) if error.is_in(&["08", "57P", "58", "XX"]));
-        is_trouble || self.is_timeout() || self.is_from_standby() || self.is_unknown()
+        let is_server_fault = matches!(self.cause(), Self::Server(ServerError::Refused(error)) if error.is_in(&["08", "57P", "58", "XX"]));
+        is_server_fault || self.is_timeout() || self.is_from_standby() || self.is_unknown()
     }
 
     /// Returns whether the server has no room for notifications: `program_limit_exceeded`.
@@ -187,7 +187,7 @@ impl RequestError {
     pub(super) fn after_revert(self) -> Self {
         match self {
             Self::Unchanged(failure) => failure.after_revert(),
-            Self::AtServer(server, failure) => Self::AtServer(server, failure.after_revert().into()),
+            Self::AtServer { server, failure } => Self::AtServer { server, failure: failure.after_revert().into() },
             failure => failure.at_commit(),
         }
     }
@@ -218,14 +218,12 @@ impl ClassifyError for ServerError {
         tls::words(error, "?sslrootcert=FILE", "?sslcert=FILE&sslkey=FILE")
     }
 
-    fn without_password(address: &Address, message: &str) -> String {
-        address.without_password(message)
-    }
-
-    fn reworded(self, reword: &dyn Fn(String) -> String) -> Self {
+    fn without_password(self, address: &Address) -> Self {
         match self {
-            Self::Refused(error) => Self::Refused(SqlError { message: reword(error.message), ..error }),
-            Self::Unprepared(why) => Self::Unprepared(reword(why)),
+            Self::Refused(error) => {
+                Self::Refused(SqlError { message: address.without_password(&error.message), ..error })
+            }
+            Self::Unprepared(why) => Self::Unprepared(address.without_password(&why)),
             other => other,
         }
     }

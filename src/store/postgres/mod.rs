@@ -27,7 +27,6 @@ mod wait;
 mod watch;
 mod wire;
 
-use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -38,12 +37,13 @@ use self::notify::Channels;
 use self::schema::{CLOCK, Statements};
 use self::transact::UnconfirmedCommit;
 use self::wire::backlog::Backlog;
-use self::wire::connection::{Connection, QueryResult, Statement, plain, with};
+use self::wire::connection::{Connection, Statement, plain, with};
 use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
 use super::net::cancel::CancelToken;
 use super::net::credentials::CurrentCredentials;
 use super::net::socket::Endpoint;
 use super::sql::rows;
+use super::sql::rows::QueryResult;
 use super::sql::versions::LockedRows;
 use super::{Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::model::{Key, Timestamp};
@@ -261,11 +261,5 @@ impl Server for PostgresBackend {
         if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(cx.end()) {
             self.client.keep(cx, connection);
         }
-    }
-}
-
-impl fmt::Debug for PostgresBackend {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PostgresBackend").field("address", &self.address).finish_non_exhaustive()
     }
 }

@@ -8,19 +8,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::error::RequestError;
 use super::quiet_queue;
 use super::schema::{BEGIN, NOTIFY};
-use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
+use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, Version};
 use crate::model::{Holder, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::engine::notify::{self, LOOK, WATCHERS};
 use crate::store::engine::{Server as _, Write};
-use crate::store::sql::table::Table;
+use crate::store::sql::rows::QueryResult;
+use crate::store::sql::table::{Table, hashed_name};
 
 /// The message that dlock sends to itself as a test.
 const TEST_MESSAGE: &str = "proof";
@@ -63,12 +63,12 @@ pub(super) struct Channels {
 impl Channels {
     pub(super) fn of(table: &Table) -> Self {
         let table = table.prefix().to_owned();
-        Self { changes: name(&[&table]), table }
+        Self { changes: hashed_name(&[&table]), table }
     }
 
     /// Returns the channel on which a level is notified.
     pub(super) fn of_level(&self, level: LevelId) -> String {
-        name(&[&self.table, &level.secret()])
+        hashed_name(&[&self.table, &level.secret()])
     }
 
     /// Returns the statement that announces a write, or `None` if it affects no other client or notifies none.
@@ -122,12 +122,6 @@ impl Channels {
         }
         (!messages.is_empty()).then(|| with(NOTIFY, [Value::Object(messages).to_string()]))
     }
-}
-
-fn name(parts: &[&str]) -> String {
-    let digest = Sha256::digest(parts.join("\0"));
-    let first = digest.first_chunk().expect("it has 32 bytes");
-    format!("dlock_{:032x}", u128::from_be_bytes(*first))
 }
 
 /// Returns the result of [`BACKEND_PID`], which is the last one.

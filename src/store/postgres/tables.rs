@@ -7,12 +7,13 @@ use super::PostgresBackend;
 use super::address::Target;
 use super::error::{RequestError, ServerError};
 use super::schema::{self, BEGIN, CREATION_LOCK};
-use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
+use super::wire::connection::{Connection, Statement, plain, with};
 use crate::codes::log_warn;
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::api::error::shown;
 use crate::store::engine::Server as _;
+use crate::store::sql::rows::QueryResult;
 
 /// Lists the publications that include each new table of the database, and of the schema `$1` or the default one.
 const PUBLICATIONS: &str = "SELECT pubname FROM pg_publication WHERE puballtables";

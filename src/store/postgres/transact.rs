@@ -13,7 +13,7 @@ use super::error::{RequestError, ServerError};
 use super::read::query;
 use super::schema::{BEGIN, LIMITS};
 use super::tables::{FOR_SELECT, FOR_UPDATE};
-use super::wire::connection::{Connection, QueryResult, Statement, plain, with};
+use super::wire::connection::{Connection, Statement, plain, with};
 use super::{PostgresBackend, Version, encoding};
 use crate::codes::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
@@ -22,6 +22,7 @@ use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server a
 use crate::store::lock;
 use crate::store::net::into_text;
 use crate::store::sql::crowd::Crowd as _;
+use crate::store::sql::rows::QueryResult;
 
 /// How long the server usually waits for the next statement in a transaction.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
@@ -135,12 +136,12 @@ impl PostgresBackend {
 
     /// Locks the row of a key, and reads its record. With `queues`, it takes the [`NEWCOMER_LOCK`] first.
     ///
-    /// Fails with a lock timeout if the row stays locked for `patience`.
+    /// Fails with a lock timeout if the row stays locked for `lock_wait`.
     pub(super) fn lock_row(
         &self,
         call: &Call<'_>,
         queues: bool,
-        patience: Duration,
+        lock_wait: Duration,
     ) -> Result<Begun<Self>, RequestError> {
         let mut sent = None;
         let (connection, snapshot) = self.take_connection(None, call.cx, |connection, _| {
@@ -150,10 +151,10 @@ impl PostgresBackend {
             let limit = call.until.left() * 9 / if queues { 20 } else { 10 };
             let lock_limit = limit * 9 / 10;
             let idle = self.client.idle_limit(IDLE_TIMEOUT, call.until);
-            let mut statements = vec![plain(BEGIN), limits(patience.min(lock_limit), limit, idle)];
+            let mut statements = vec![plain(BEGIN), limits(lock_wait.min(lock_limit), limit, idle)];
             statements.extend(queues.then(|| with(NEWCOMER_LOCK, [self.lock_number(call.key).to_string()])));
             statements.push(with(&self.statements.lock, [name.clone()]));
-            // `patience` is only for the row. The write may have to wait too, for example while an index is built.
+            // `lock_wait` is only for the row. The write may have to wait too, for example while an index is built.
             statements.push(with(&self.statements.clock_and_liveness, [name, millis(lock_limit)]));
             let results = self.execute_on_tables(connection, &statements, call.until);
             if self.client.creates_store
@@ -273,8 +274,8 @@ impl PostgresBackend {
 
 /// Returns whether a transaction was committed, and its statement at the index `write` has changed a row.
 pub(super) fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
-    let is_written = write.is_none_or(|write| results.get(write).is_some_and(|result| result.changed() > 0));
-    is_written && results.last().is_some_and(|result| result.tag == "COMMIT")
+    let is_written = write.is_none_or(|write| results.get(write).is_some_and(|result| result.changed > 0));
+    is_written && results.last().is_some_and(|result| result.has_committed)
 }
 
 /// Returns the statement that limits the wait for a lock, the time of each statement, and the time between two.

@@ -37,7 +37,7 @@ impl RequestError {
     /// Returns whether nothing was sent.
     pub(super) fn is_unsent(&self) -> bool {
         match self {
-            Self::AtServer(_, error) => error.is_unsent(),
+            Self::AtServer { failure: error, .. } => error.is_unsent(),
             error => matches!(error, Self::Unchanged(_)),
         }
     }

@@ -32,7 +32,7 @@ const RETRY: Duration = Duration::from_secs(10);
 pub(super) struct Credentials {
     security: Arc<Security>,
     region: String,
-    state: Mutex<State>,
+    state: Mutex<FetchState>,
     fetched: Condvar,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Found {
 }
 
 #[derive(Default)]
-struct State {
+struct FetchState {
     /// See [`Address::creds`](super::url::Address::creds).
     file: Option<String>,
     found: Option<Found>,
@@ -59,7 +59,7 @@ struct State {
 
 impl Credentials {
     pub(super) fn new(security: Arc<Security>, region: &str, file: Option<String>) -> Arc<Self> {
-        let state = Mutex::new(State { file, ..State::default() });
+        let state = Mutex::new(FetchState { file, ..FetchState::default() });
         Arc::new(Self { security, region: region.into(), state, fetched: Condvar::new() })
     }
 
@@ -76,12 +76,12 @@ impl Credentials {
             state.is_fetching = true;
         }
         // Credentials that were refused once may still work, so they get the other half of the time.
-        let patience = match &state.found {
+        let wait = match &state.found {
             None => until.left(),
             Some(_) if is_distrusted || left == Some(Duration::ZERO) => until.left() / 2,
             Some(_) => Duration::ZERO,
         };
-        let waited = self.fetched.wait_timeout_while(state, patience, |state| state.is_fetching);
+        let waited = self.fetched.wait_timeout_while(state, wait, |state| state.is_fetching);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.found.clone().ok_or_else(|| RequestError::Server(state.why_no_others().unwrap_or_else(too_slow)))
     }
@@ -137,7 +137,7 @@ impl Credentials {
     }
 }
 
-impl State {
+impl FetchState {
     fn why_no_others(&self) -> Option<Reported> {
         if self.is_fetching { Some(too_slow()) } else { self.failure.clone() }
     }

@@ -89,18 +89,9 @@ impl ClassifyError for Reported {
 
     const SERVER: &str = "s3";
     const PROTOCOL: &str = "HTTP and the API of S3";
-    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
 
     fn of_tls(error: &rustls::Error) -> (ErrorKind, String) {
         tls::words(error, "AWS_CA_BUNDLE", "a proxy")
-    }
-
-    fn without_password(_: &Address, message: &str) -> String {
-        message.into()
-    }
-
-    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
-        self
     }
 
     fn is_unknown(&self) -> bool {

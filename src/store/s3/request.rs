@@ -1,7 +1,6 @@
 //! Signs and sends the requests that dlock needs: it reads, writes, deletes and lists objects.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
@@ -18,7 +17,7 @@ use super::error::{Reported, RequestError};
 use super::runtime::block_on;
 use super::url::PLAIN;
 use super::xml;
-use crate::model::Timestamp;
+use crate::model::{Timestamp, hex};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::engine::{Backend as _, CoarseTime, Server as _};
@@ -250,8 +249,5 @@ fn with_true_status(response: Response) -> Response {
 
 /// Returns the SHA-256 of bytes in hexadecimal digits.
 pub(super) fn hash(bytes: &[u8]) -> String {
-    digest(&SHA256, bytes).as_ref().iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex(digest(&SHA256, bytes).as_ref())
 }

@@ -1,4 +1,4 @@
-//! Parses the rows of the two tables of a store.
+//! The results of statements, and the rows of the two tables of a store.
 
 use super::table::Table;
 use crate::codes::log_warn_if_new;
@@ -16,6 +16,41 @@ pub(in crate::store) const READ_BATCH: usize = 2000;
 
 /// What precedes a key in the name of its overflow queue. No key has this character.
 const OVERFLOW_MARK: char = '\u{1}';
+
+/// The result of a statement.
+#[derive(Debug, Default)]
+pub(in crate::store) struct QueryResult {
+    pub(in crate::store) rows: Vec<Row>,
+    /// The number of rows that the statement has changed.
+    pub(in crate::store) changed: usize,
+    /// Whether PostgreSQL reports a commit. It answers the `COMMIT` of a failed transaction with a rollback.
+    pub(in crate::store) has_committed: bool,
+}
+
+impl QueryResult {
+    /// Returns a value of the first row.
+    pub(in crate::store) fn value(&self, column: usize) -> Option<&str> {
+        cell(self.rows.first()?, column)
+    }
+
+    /// Returns a number of the first row.
+    pub(in crate::store) fn number(&self, column: usize) -> Option<u64> {
+        self.value(column)?.parse().ok()
+    }
+
+    /// Returns whether a value of the first row is the boolean `true` of PostgreSQL.
+    pub(in crate::store) fn is_true(&self, column: usize) -> bool {
+        self.value(column) == Some("t")
+    }
+
+    /// Returns the first two values of each row.
+    pub(in crate::store) fn into_pairs(self) -> impl Iterator<Item = (String, String)> {
+        self.rows.into_iter().filter_map(|row| {
+            let mut cells = row.into_iter().flatten();
+            Some((cells.next()?, cells.next()?))
+        })
+    }
+}
 
 /// Returns the text in a column of a row, or `None` if it is NULL or missing.
 pub(in crate::store) fn cell(row: &Row, column: usize) -> Option<&str> {

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use sha2::{Digest as _, Sha256};
+
+use crate::model::hex;
 use crate::store::api::error::shown;
 
 /// The names of the tables of a store.
@@ -76,6 +79,11 @@ impl Table {
         let quote = self.quote;
         format!("{quote}{}{suffix}{quote}", self.prefix.replace('.', &format!("{quote}.{quote}")))
     }
+}
+
+/// Returns a name for a channel or a lock of the server. It is a hash of the `parts`, because other users may see it.
+pub(in crate::store) fn hashed_name(parts: &[&str]) -> String {
+    format!("dlock_{}", hex(&Sha256::digest(parts.join("\0"))[..16]))
 }
 
 /// Describes those of the tables with these `names` that belong to no store of dlock. Returns `None` if there are none.

@@ -257,15 +257,6 @@ impl ClassifyError for Refusal {
 
     const SERVER: &str = "memory";
     const PROTOCOL: &str = "any protocol";
-    const NO_TLS: (ErrorKind, &str) = (ErrorKind::Refused, "it has no TLS");
-
-    fn without_password(_: &&'static str, message: &str) -> String {
-        message.into()
-    }
-
-    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
-        self
-    }
 
     fn is_definite(&self) -> bool {
         true

@@ -62,13 +62,13 @@ pub(in crate::store) struct Call {
 }
 
 /// A request whose answer is an `A`.
-pub(in crate::store) struct Request<A> {
+pub(in crate::store) struct Rpc<A> {
     pub(super) call: Call,
     answer: PhantomData<A>,
 }
 
-fn request<A>(method: Method, body: impl Body + 'static) -> Request<A> {
-    Request { call: Call { method, body: Box::new(body) }, answer: PhantomData }
+fn request<A>(method: Method, body: impl Body + 'static) -> Rpc<A> {
+    Rpc { call: Call { method, body: Box::new(body) }, answer: PhantomData }
 }
 
 #[derive(Message, Serialize)]
@@ -96,22 +96,22 @@ fn keys(from: &str, end: &str) -> RangeRequest {
 }
 
 /// Returns a request for all keys from `from` up to `end`, with their values.
-pub(in crate::store) fn range(from: &str, end: &str) -> Request<Range> {
+pub(in crate::store) fn range(from: &str, end: &str) -> Rpc<Range> {
     request(RANGE, keys(from, end))
 }
 
 /// Returns a request for the names of at most `limit` keys from `from` up to `end`.
-pub(in crate::store) fn names_in(from: &str, end: &str, limit: u32) -> Request<Range> {
+pub(in crate::store) fn names_in(from: &str, end: &str, limit: u32) -> Rpc<Range> {
     request(RANGE, RangeRequest { limit, keys_only: true, ..keys(from, end) })
 }
 
 /// Returns a request for at most `limit` keys from `from` up to `end`, with their values.
-pub(in crate::store) fn first(from: &str, end: &str, limit: u32) -> Request<Range> {
+pub(in crate::store) fn first(from: &str, end: &str, limit: u32) -> Rpc<Range> {
     request(RANGE, RangeRequest { limit, ..keys(from, end) })
 }
 
 /// Returns a request for a key as it was at `revision`.
-pub(in crate::store) fn range_at(key: &str, revision: i64) -> Request<Range> {
+pub(in crate::store) fn range_at(key: &str, revision: i64) -> Rpc<Range> {
     request(RANGE, RangeRequest { revision, ..keys(key, "") })
 }
 
@@ -210,12 +210,12 @@ struct TxnRequest {
 }
 
 /// Returns a transaction that applies all operations in `success` if `compare` is true, and `failure` if not.
-pub(in crate::store) fn txn(compare: Compare, success: Vec<Operation>, failure: Operation) -> Request<Txn> {
+pub(in crate::store) fn txn(compare: Compare, success: Vec<Operation>, failure: Operation) -> Rpc<Txn> {
     request(TXN, TxnRequest { compare: vec![compare], success, failure: vec![failure] })
 }
 
 /// Returns a transaction that applies one operation, either always or if `compare` is true.
-pub(in crate::store) fn conditional(compare: Option<Compare>, operation: Operation) -> Request<Txn> {
+pub(in crate::store) fn conditional(compare: Option<Compare>, operation: Operation) -> Rpc<Txn> {
     request(TXN, TxnRequest { compare: Vec::from_iter(compare), success: vec![operation], failure: Vec::new() })
 }
 
@@ -237,22 +237,22 @@ struct LeaseRequest {
 }
 
 /// Returns a request that creates a lease with this id.
-pub(in crate::store) fn grant(id: i64, seconds: u64) -> Request<Done> {
+pub(in crate::store) fn grant(id: i64, seconds: u64) -> Rpc<Done> {
     request(GRANT, LeaseGrantRequest { ttl: seconds, id })
 }
 
 /// Returns a request that ends a lease and deletes the keys that are attached to it.
-pub(in crate::store) fn revoke(id: i64) -> Request<Done> {
+pub(in crate::store) fn revoke(id: i64) -> Rpc<Done> {
     request(REVOKE, LeaseRequest { id })
 }
 
 /// Returns a request that renews a lease.
-pub(in crate::store) fn keep_alive(id: i64) -> Request<LeaseTtl> {
+pub(in crate::store) fn keep_alive(id: i64) -> Rpc<LeaseTtl> {
     request(KEEP_ALIVE, LeaseRequest { id })
 }
 
 /// Returns a request for the remaining time of a lease.
-pub(in crate::store) fn time_to_live(id: i64) -> Request<LeaseTtl> {
+pub(in crate::store) fn time_to_live(id: i64) -> Rpc<LeaseTtl> {
     request(TIME_TO_LIVE, LeaseRequest { id })
 }
 
@@ -296,20 +296,20 @@ struct AuthenticateRequest {
     password: String,
 }
 
-pub(super) fn authenticate(user: &str, password: &str) -> Request<Token> {
+pub(super) fn authenticate(user: &str, password: &str) -> Rpc<Token> {
     request(AUTHENTICATE, AuthenticateRequest { name: user.into(), password: password.into() })
 }
 
-pub(in crate::store) fn status() -> Request<Status> {
+pub(in crate::store) fn status() -> Rpc<Status> {
     request(STATUS, Empty {})
 }
 
 /// Returns a request for the alarms that are raised. `GET` is the default action of this method.
-pub(in crate::store) fn alarms() -> Request<Alarms> {
+pub(in crate::store) fn alarms() -> Rpc<Alarms> {
     request(ALARM, Empty {})
 }
 
-pub(in crate::store) fn members() -> Request<Members> {
+pub(in crate::store) fn members() -> Rpc<Members> {
     request(MEMBER_LIST, Empty {})
 }
 

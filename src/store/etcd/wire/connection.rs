@@ -10,7 +10,7 @@ use prost::Message;
 use serde::de::DeserializeOwned;
 
 use super::answer::{Done, Refusal, Txn, WatchMessage};
-use super::api::{self, Call, Request, Watch};
+use super::api::{self, Call, Rpc, Watch};
 use super::auth::Login;
 use super::gateway::{Gateway, parse_streamed};
 use super::grpc::Grpc;
@@ -128,7 +128,7 @@ impl Connection {
     /// Sends a request and returns the answer.
     pub(in crate::store) fn request<A: Message + Default + DeserializeOwned>(
         &mut self,
-        request: &Request<A>,
+        request: &Rpc<A>,
         until: BootInstant,
     ) -> Result<A, RequestError> {
         self.request_all(std::slice::from_ref(request), until)?.pop().ok_or(RequestError::Protocol)?
@@ -137,7 +137,7 @@ impl Connection {
     /// Sends requests in one go, and returns the answer to each.
     pub(in crate::store) fn request_all<A: Message + Default + DeserializeOwned>(
         &mut self,
-        requests: &[Request<A>],
+        requests: &[Rpc<A>],
         until: BootInstant,
     ) -> Result<Vec<Result<A, RequestError>>, RequestError> {
         let calls: Vec<&Call> = requests.iter().map(|request| &request.call).collect();
@@ -147,8 +147,8 @@ impl Connection {
     /// Sends the grants of leases and the transaction that uses them in one go.
     pub(in crate::store) fn commit(
         &mut self,
-        grants: &[Request<Done>],
-        txn: &Request<Txn>,
+        grants: &[Rpc<Done>],
+        txn: &Rpc<Txn>,
         until: BootInstant,
     ) -> Result<Committed, RequestError> {
         let calls: Vec<&Call> = grants.iter().map(|grant| &grant.call).chain([&txn.call]).collect();
@@ -331,7 +331,7 @@ impl Connection {
 }
 
 /// Decodes the answer to `request`.
-fn parse<A: Message + Default + DeserializeOwned>(request: &Request<A>, reply: Reply) -> Result<A, RequestError> {
+fn parse<A: Message + Default + DeserializeOwned>(request: &Rpc<A>, reply: Reply) -> Result<A, RequestError> {
     match reply? {
         Answer::Protobuf(bytes) => A::decode(&*bytes).map_err(|_| RequestError::Protocol),
         Answer::Json(text) if request.call.method.is_streamed() => parse_streamed(&text),

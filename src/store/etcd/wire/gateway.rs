@@ -294,7 +294,7 @@ fn parse_reply(status: u16, body: Vec<u8>) -> Result<Reply, RequestError> {
     }
     match serde_json::from_slice::<Refusal>(&body) {
         Ok(refusal) if refusal.code != 0 => Ok(Err(refusal)),
-        _ => Err(RequestError::Server(ServerError::Http(status, start_as_text(&body).into_owned()))),
+        _ => Err(RequestError::Server(ServerError::Http { status, text: start_as_text(&body).into_owned() })),
     }
 }
 

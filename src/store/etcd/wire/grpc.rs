@@ -245,7 +245,7 @@ fn refusal(response: &Response) -> Result<Option<Refusal>, RequestError> {
     let Some(status) = response.header("grpc-status") else {
         // This is the answer of a proxy. It may have no member for the moment, refuse the client, or pass on no HTTP/2.
         return Err(match response.header(":status").and_then(|status| status.parse().ok()) {
-            Some(status @ (429 | 502..=504)) => ServerError::Http(status, String::new()),
+            Some(status @ (429 | 502..=504)) => ServerError::Http { status, text: String::new() },
             status => ServerError::NoGrpc(status.filter(|status| *status != 200)),
         }
         .into());

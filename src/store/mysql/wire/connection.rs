@@ -12,6 +12,7 @@ use crate::store::net::budget::Budget;
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::{BufferedStream, Stream};
+use crate::store::sql::rows::QueryResult;
 
 /// The maximum size of the data of a packet. Longer data continues in the next packet.
 const MAX_PACKET: usize = 0xff_ffff;
@@ -38,7 +39,7 @@ pub(in crate::store) const OK: u8 = 0;
 const END: u8 = 0xfe;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum SessionState {
     /// The login is not complete, or an answer is outstanding.
     Unusable,
     Idle,
@@ -52,7 +53,7 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) buffered: BufferedStream,
     /// The number of the next packet. It restarts with each command.
     sequence: u8,
-    state: State,
+    state: SessionState,
     /// The turnstile that this session may have entered in its last transaction; see [`crate::store::mysql::schema::Statements::lock`].
     pub(in crate::store) turnstile: Option<String>,
     /// Whether this session keeps the presence of a client; see [`crate::store::mysql::presence`].
@@ -71,33 +72,6 @@ pub(in crate::store) struct Connection {
     pub(in crate::store) is_semi_sync: bool,
 }
 
-/// The result of a statement: its rows as text, or the number of rows that it has changed.
-#[derive(Debug, Default)]
-pub(in crate::store) struct QueryResult {
-    pub(in crate::store) rows: Vec<Vec<Option<String>>>,
-    pub(in crate::store) changed: usize,
-}
-
-impl QueryResult {
-    /// Returns a value of the first row.
-    pub(in crate::store) fn value(&self, column: usize) -> Option<&str> {
-        self.rows.first()?.get(column)?.as_deref()
-    }
-
-    /// Returns a number of the first row.
-    pub(in crate::store) fn number(&self, column: usize) -> Option<u64> {
-        self.value(column)?.parse().ok()
-    }
-
-    /// Returns the first two values of each row.
-    pub(in crate::store) fn into_pairs(self) -> impl Iterator<Item = (String, String)> {
-        self.rows.into_iter().filter_map(|row| {
-            let mut cells = row.into_iter().flatten();
-            Some((cells.next()?, cells.next()?))
-        })
-    }
-}
-
 impl Connection {
     /// Returns a connection over this stream, before the login.
     pub(in crate::store) fn over(server: &Endpoint, stream: Stream) -> Self {
@@ -106,7 +80,7 @@ impl Connection {
             server: server.clone(),
             buffered,
             sequence: 0,
-            state: State::Unusable,
+            state: SessionState::Unusable,
             turnstile: None,
             is_present: false,
             session: 0,
@@ -155,7 +129,7 @@ impl Connection {
         until: BootInstant,
     ) -> Result<(Vec<QueryResult>, Option<RequestError>), RequestError> {
         // An error does not report whether a transaction is open, but every result before it does.
-        let mut state = std::mem::replace(&mut self.state, State::Unusable);
+        let mut state = std::mem::replace(&mut self.state, SessionState::Unusable);
         self.sequence = 0;
         self.write_packet(&[&[COM_QUERY], statements.join("; ").as_bytes()].concat(), until)?;
         let mut results = Vec::with_capacity(statements.len());
@@ -165,7 +139,11 @@ impl Connection {
             match self.read_result(&mut budget, until) {
                 Ok((result, status)) => {
                     results.push(result);
-                    state = if status & SERVER_STATUS_IN_TRANS == 0 { State::Idle } else { State::InTransaction };
+                    state = if status & SERVER_STATUS_IN_TRANS == 0 {
+                        SessionState::Idle
+                    } else {
+                        SessionState::InTransaction
+                    };
                     if status & SERVER_MORE_RESULTS_EXISTS == 0 {
                         self.state = state;
                         return Ok((results, None));
@@ -190,7 +168,7 @@ impl Connection {
                 fields.take(1)?;
                 let changed = fields.length()?.unwrap_or_default();
                 fields.length()?;
-                return Ok((QueryResult { rows: Vec::new(), changed }, fields.number(2)?));
+                return Ok((QueryResult { changed, ..QueryResult::default() }, fields.number(2)?));
             }
             _ => {}
         }
@@ -208,7 +186,7 @@ impl Connection {
                 Some(&ERROR) => return Err(Fields(&packet[1..]).error()?.into()),
                 Some(&END) if packet.len() < 9 => {
                     fields.take(3)?;
-                    return Ok((QueryResult { rows, changed: 0 }, fields.number(2)?));
+                    return Ok((QueryResult { rows, ..QueryResult::default() }, fields.number(2)?));
                 }
                 _ => {}
             }
@@ -256,7 +234,7 @@ impl Connection {
 
     /// Marks the connection as ready for statements.
     pub(in crate::store) fn complete_login(&mut self) {
-        self.state = State::Idle;
+        self.state = SessionState::Idle;
     }
 
     /// Returns whether this is the id of the session, as a statement reported it. If not, a proxy has several sessions.
@@ -273,19 +251,19 @@ impl Connection {
     /// Rolls back a transaction that was not committed. Returns whether the connection can be used again.
     pub(in crate::store) fn roll_back(&mut self, until: BootInstant) -> bool {
         let turnstile = self.turnstile.take();
-        if self.state == State::Unusable {
+        if self.state == SessionState::Unusable {
             return false;
         }
         let mut statements = vec!["ROLLBACK".into(), USUAL_TIMEOUT.into()];
         statements.extend(turnstile.iter().map(|turnstile| leave_turnstile(turnstile)));
-        (self.state == State::Idle && turnstile.is_none()) || self.execute(&statements, until).is_ok()
+        (self.state == SessionState::Idle && turnstile.is_none()) || self.execute(&statements, until).is_ok()
     }
 }
 
 impl Drop for Connection {
     /// Ends the session, which the server otherwise reports as aborted.
     fn drop(&mut self) {
-        if self.state != State::Unusable {
+        if self.state != SessionState::Unusable {
             self.sequence = 0;
             // A full socket or a closed one leaves no way to do so.
             let _ = self.write_packet(&[COM_QUIT], BootInstant::now().after(LAST_WORDS));
@@ -295,7 +273,7 @@ impl Drop for Connection {
 
 impl PooledConnection for Connection {
     fn is_usable(&mut self) -> bool {
-        self.state == State::Idle && !self.is_for_one_request && !self.has_ended()
+        self.state == SessionState::Idle && !self.is_for_one_request && !self.has_ended()
     }
 
     fn listens(&self) -> bool {

@@ -4,10 +4,11 @@
 
 use std::collections::HashMap;
 
-use super::connection::{Connection, QueryResult};
+use super::connection::Connection;
 use crate::os::clock::BootInstant;
 use crate::store::mysql::error::RequestError;
 use crate::store::mysql::schema::READ_ONLY;
+use crate::store::sql::rows::QueryResult;
 
 /// The settings that all supported servers have.
 const SETTINGS: [&str; 3] = [

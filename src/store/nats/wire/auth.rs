@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
-use super::connection::{Connection, KnownServer, Received, Request, ServerInfo};
+use super::connection::{ApiRequest, Connection, KnownServer, Received, ServerInfo};
 use super::nkey::Seed;
 use crate::os::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
@@ -26,7 +26,7 @@ impl Connection {
         first: usize,
         address: &Address,
         config: &TlsConfig,
-        first_request: &dyn Fn(&ServerInfo) -> Option<Request>,
+        first_request: &dyn Fn(&ServerInfo) -> Option<ApiRequest>,
         until: BootInstant,
     ) -> Result<Self, RequestError> {
         let mut error = None;
@@ -50,7 +50,7 @@ fn connect(
     KnownServer { endpoint: server, cluster }: &KnownServer,
     address: &Address,
     config: &TlsConfig,
-    first_request: &dyn Fn(&ServerInfo) -> Option<Request>,
+    first_request: &dyn Fn(&ServerInfo) -> Option<ApiRequest>,
     until: BootInstant,
 ) -> Result<Connection, RequestError> {
     let socket = DeadlineSocket::over(server.connect(until)?, until);

@@ -51,7 +51,7 @@ pub(in crate::store) struct Connection {
 pub(in crate::store) type Notification = String;
 
 /// A message that asks for a reply.
-pub(in crate::store) struct Request {
+pub(in crate::store) struct ApiRequest {
     pub(in crate::store) subject: String,
     pub(in crate::store) headers: String,
     pub(in crate::store) payload: Vec<u8>,
@@ -66,8 +66,8 @@ pub(in crate::store) enum Received {
 }
 
 /// Returns a request without headers.
-pub(in crate::store) fn plain(subject: String, payload: impl Into<Vec<u8>>) -> Request {
-    Request { subject, headers: String::new(), payload: payload.into() }
+pub(in crate::store) fn plain(subject: String, payload: impl Into<Vec<u8>>) -> ApiRequest {
+    ApiRequest { subject, headers: String::new(), payload: payload.into() }
 }
 
 impl Connection {
@@ -93,7 +93,7 @@ impl Connection {
     pub(in crate::store) fn log_in(
         &mut self,
         connect: &str,
-        first: Option<Request>,
+        first: Option<ApiRequest>,
         until: BootInstant,
     ) -> Result<(), RequestError> {
         let mut bytes = format!("CONNECT {connect}\r\nSUB {}.* {REPLIES}\r\nPING\r\n", self.inbox).into_bytes();
@@ -118,7 +118,7 @@ impl Connection {
     /// Sends requests in one round trip, and returns the reply to each.
     pub(in crate::store) fn request(
         &mut self,
-        requests: &[Request],
+        requests: &[ApiRequest],
         until: BootInstant,
     ) -> Result<Vec<Vec<u8>>, RequestError> {
         self.request_with(requests, &[], |_| false, until)
@@ -130,8 +130,8 @@ impl Connection {
     /// on which no service listens has an empty reply.
     pub(in crate::store) fn request_with(
         &mut self,
-        requests: &[Request],
-        extra: &[Request],
+        requests: &[ApiRequest],
+        extra: &[ApiRequest],
         needs_extra: impl FnOnce(&[u8]) -> bool,
         until: BootInstant,
     ) -> Result<Vec<Vec<u8>>, RequestError> {
@@ -260,11 +260,11 @@ impl Connection {
         Ok(())
     }
 
-    fn encode(&self, bytes: &mut Vec<u8>, request: &Request, reply: &str) -> Result<(), RequestError> {
-        let Request { subject, headers, payload } = request;
+    fn encode(&self, bytes: &mut Vec<u8>, request: &ApiRequest, reply: &str) -> Result<(), RequestError> {
+        let ApiRequest { subject, headers, payload } = request;
         let limit = self.info.max_payload;
         if headers.len() + payload.len() > limit {
-            return Err(RequestError::Server(ServerError::TooLarge(payload.len(), limit)).unchanged());
+            return Err(RequestError::Server(ServerError::TooLarge { bytes: payload.len(), limit }).unchanged());
         }
         if headers.is_empty() {
             bytes.extend(format!("PUB {subject} {reply} {}\r\n", payload.len()).bytes());

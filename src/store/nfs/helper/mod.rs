@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use self::share::Share;
 use super::error::Reported;
-use super::protocol::{HELPER_ARGUMENT, Request};
+use super::protocol::{HELPER_ARGUMENT, HelperRequest};
 use crate::os::channel;
 use crate::os::process;
 use crate::store::StoreError;
@@ -81,23 +81,23 @@ fn serve_connection(path: &Path, mut socket: &UnixStream) -> io::Result<()> {
 fn answer(
     path: &Path,
     opened: &mut Option<Arc<Share>>,
-    request: Request,
+    request: HelperRequest,
     is_awaited: &dyn Fn() -> bool,
 ) -> Result<Value, StoreError> {
     let share = match (opened.take(), &request) {
-        (_, Request::SetUp { may_be_local }) => Share::set_up(path, *may_be_local)?.into(),
+        (_, HelperRequest::SetUp { may_be_local }) => Share::set_up(path, *may_be_local)?.into(),
         // Each change begins with the time.
-        (Some(share), _) if !matches!(request, Request::Time) || share.is_in_place() => share,
+        (Some(share), _) if !matches!(request, HelperRequest::Time) || share.is_in_place() => share,
         _ => Share::open(path)?.into(),
     };
     let share = opened.insert(share);
     Ok(match request {
-        Request::SetUp { .. } => Value::Null,
-        Request::Time => json!(share.time()?),
-        Request::Examine => json!(share.facts()?),
-        Request::List { from } => json!(share.as_owner(|| key::list(share, from))?),
-        Request::Read { key, known } => json!(share.as_owner(|| key::read(share, &key, known))?),
-        Request::Swap(swap) => json!(share.as_owner(|| key::swap(share, &swap, is_awaited))?),
-        Request::Delete { key, head } => json!(share.as_owner(|| deletion::delete(share, &key, head))?),
+        HelperRequest::SetUp { .. } => Value::Null,
+        HelperRequest::Time => json!(share.time()?),
+        HelperRequest::Examine => json!(share.facts()?),
+        HelperRequest::List { from } => json!(share.as_owner(|| key::list(share, from))?),
+        HelperRequest::Read { key, known } => json!(share.as_owner(|| key::read(share, &key, known))?),
+        HelperRequest::Swap(swap) => json!(share.as_owner(|| key::swap(share, &swap, is_awaited))?),
+        HelperRequest::Delete { key, head } => json!(share.as_owner(|| deletion::delete(share, &key, head))?),
     })
 }

@@ -8,13 +8,10 @@ use std::os::fd::AsFd as _;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
 use crate::os::clock::BootInstant;
 use crate::store::lock;
 use crate::store::net::socket::Endpoint;
-use crate::store::net::stream::DeadlineSocket;
+use crate::store::net::stream::{DeadlineSocket, first_readable};
 use crate::store::postgres::error::RequestError;
 
 /// How old a connection may be when a further request begins to wait for it.
@@ -44,8 +41,8 @@ impl Backlog {
     ) -> Result<DeadlineSocket, RequestError> {
         let mut waiting = self.take(server, message);
         // An earlier connection may lead to a dead server. A caller with little time keeps half of it for a new one.
-        let patience = if until.left() < MAX_AGE { until.left() / 2 } else { until.left() };
-        let mut answered = first_answered(&waiting, patience);
+        let wait = if until.left() < MAX_AGE { until.left() / 2 } else { until.left() };
+        let mut answered = first_answered(&waiting, wait);
         if answered.is_none() && !until.left().is_zero() {
             let mut socket = connect().inspect_err(|_| lock(&self.0).append(&mut waiting))?;
             socket.write_all(message)?;
@@ -76,17 +73,6 @@ impl Backlog {
 
 /// Waits for up to `span` until one of these connections has an answer or has ended, and returns its index.
 fn first_answered(waiting: &[Unanswered], span: Duration) -> Option<usize> {
-    let until = BootInstant::now().after(span);
-    let mut fds: Vec<PollFd> =
-        waiting.iter().map(|asked| PollFd::new(asked.socket.socket.as_fd(), PollFlags::POLLIN)).collect();
-    while !fds.is_empty() {
-        let left = PollTimeout::try_from(until.left().as_micros().div_ceil(1000)).unwrap_or(PollTimeout::MAX);
-        match poll(&mut fds, left) {
-            Ok(0) if until.left().is_zero() => break,
-            Ok(0) | Err(Errno::EINTR) => {}
-            // After an error, the next read waits or reports it.
-            Ok(_) | Err(_) => return Some(fds.iter().position(|fd| fd.any() != Some(false)).unwrap_or_default()),
-        }
-    }
-    None
+    let fds: Vec<_> = waiting.iter().map(|asked| asked.socket.socket.as_fd()).collect();
+    first_readable(&fds, span)
 }

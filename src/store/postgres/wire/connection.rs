@@ -20,6 +20,7 @@ use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
 use crate::store::net::stream::Stream;
 use crate::store::postgres::error::{RequestError, ServerError, SqlError};
+use crate::store::sql::rows::QueryResult;
 
 /// The maximum size of one message, in bytes. A record with 10,000 waiters has some 4 MiB.
 const MAX_MESSAGE: u32 = 64 << 20;
@@ -75,30 +76,6 @@ pub(in crate::store) struct Notification {
 pub(in crate::store) struct Statement<'a> {
     text: &'a str,
     values: Vec<String>,
-}
-
-/// The result of a statement: its rows as text, and its command tag.
-#[derive(Debug, Default)]
-pub(in crate::store) struct QueryResult {
-    pub(in crate::store) rows: Vec<Vec<Option<String>>>,
-    pub(in crate::store) tag: String,
-}
-
-impl QueryResult {
-    /// Returns a value of the first row.
-    pub(in crate::store) fn value(&self, column: usize) -> Option<&str> {
-        self.rows.first()?.get(column)?.as_deref()
-    }
-
-    /// Returns whether a value of the first row is true.
-    pub(in crate::store) fn is_true(&self, column: usize) -> bool {
-        self.value(column) == Some("t")
-    }
-
-    /// Returns the number of rows that the statement changed.
-    pub(in crate::store) fn changed(&self) -> u64 {
-        self.tag.rsplit(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0)
-    }
 }
 
 /// Returns a statement without parameters.
@@ -159,7 +136,9 @@ impl Connection {
                     return Err(RequestError::Protocol);
                 }
                 Ok(Message::CommandComplete(body)) => {
-                    body.tag().map_err(|_| RequestError::Protocol)?.clone_into(&mut current.tag);
+                    let tag = body.tag().map_err(|_| RequestError::Protocol)?;
+                    current.changed = tag.rsplit(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
+                    current.has_committed = tag == "COMMIT";
                     results.push(std::mem::take(&mut current));
                 }
                 Ok(Message::EmptyQueryResponse) => results.push(std::mem::take(&mut current)),
