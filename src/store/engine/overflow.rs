@@ -3,7 +3,7 @@
 //! Each change reads and writes the whole record, so with a long queue every change would be slow. So only the first waiters
 //! are in the record. Each further one has an entry of its own, which begins with a number that gives its place. In a database,
 //! the entries are in the table of the liveness, under a name that no key can have. The number is the server's time when the
-//! waiter came. For NATS, see `nats/entries.rs`.
+//! waiter came. For NATS, see `nats/overflow.rs`.
 //!
 //! A waiter with terms, such as a build number, stays in the record: other requests depend on it.
 //!

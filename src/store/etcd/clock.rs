@@ -126,7 +126,7 @@ fn correction(ahead: i64, date: Timestamp, now: Timestamp, took: i64) -> i64 {
 }
 
 /// Parses a date of HTTP: `Fri, 27 Nov 2026 21:12:42 GMT`.
-pub(super) fn parse_http_date(text: &str) -> Option<Timestamp> {
+fn parse_http_date(text: &str) -> Option<Timestamp> {
     const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
     let parts: Vec<&str> = text.split_ascii_whitespace().collect();
     let [_, day, month, year, time, _] = parts[..] else { return None };

@@ -140,7 +140,7 @@ fn if_allowed<A: Default>(answer: Result<A, RequestError>) -> Result<A, RequestE
 }
 
 /// Parses a version into its release line and its patch number.
-pub(super) fn parse_version(version: &str) -> ((u32, u32), u32) {
+fn parse_version(version: &str) -> ((u32, u32), u32) {
     let mut parts = version.split(['.', '-', '+']).map(|part| part.parse().unwrap_or(0));
     let mut next = || parts.next().unwrap_or(0);
     ((next(), next()), next())

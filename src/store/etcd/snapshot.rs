@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use super::address::{END_SUFFIX, MIN_HOLD_SUFFIX, RECORD, liveness_name, min_hold_name, range_end};
 use super::error::RequestError;
-use super::lease_end::LeaseEnd;
+use super::lease::LeaseEnd;
 use super::min_hold::MinHold;
 use super::wire::answer::{Kv, Range};
 use super::wire::api;

@@ -14,7 +14,7 @@ use super::wire::answer::{Done, Range, Refusal};
 use super::wire::api::{self, Compare, Operation, Rpc};
 use super::wire::connection::{Committed, Connection};
 use super::{EtcdBackend, lock};
-use super::{events, offer, overflow};
+use super::{events, notify, overflow};
 use crate::codes::log_info;
 use crate::model::{Clock, Holder, Key, LeaseId, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
@@ -139,7 +139,7 @@ impl Swaps<'_> {
         let (record, answer) = apply(snapshot, me, change);
         let Some(mut record) = record else { return Ok(Transacted::Done(answer)) };
         if let Some(me) = me {
-            offer::accept(&snapshot.current, &mut record, me);
+            notify::accept(&snapshot.current, &mut record, me);
             if backend
                 .join_if_crowded(connection, me, snapshot, &record, lost_races > 0, until)
                 .map_err(RequestError::unchanged)?

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::EtcdBackend;
 use super::address::{END_SUFFIX, LIVENESS_RANGE, liveness_name, range_end};
 use super::error::{RequestError, watch_canceled};
-use super::offer::is_offer;
+use super::notify::is_offer;
 use super::snapshot::{LivenessKey, Snapshot};
 use super::wire::answer::{Event, WatchMessage};
 use super::wire::api;

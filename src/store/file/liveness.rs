@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::key_file::{KeyFile, LockedFile};
+use super::lock::{KeyFile, LockedFile};
 use super::{FileBackend, lock};
 use crate::model::{Key, LevelId, Record};
 use crate::store::{ErrorKind, StoreError, lock as lock_mutex};

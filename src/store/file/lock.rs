@@ -2,14 +2,20 @@
 //!
 //! They belong to the open file description (`F_OFD_SETLK`, fcntl(2)). So they last as long as any process has it open,
 //! and the kernel removes them when the last one has closed it.
+//!
+//! The kernel keeps all locks of a file in one list. It searches this list for each lock, a second time for a
+//! description that has no lock yet, and three times when a description is closed. So a level uses one description to
+//! change the record, to show that it is alive, and to wait. It opens another one if the mutex is busy, and while its
+//! command runs.
 
 use std::fs::File;
-use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
-use std::sync::mpsc;
-use std::thread;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -23,7 +29,7 @@ pub(super) const MUTEX: Range<u64> = 0..1;
 
 /// The byte for which newcomers queue before they queue for the mutex. So the holder and the waiters of a key find at most one
 /// of them ahead.
-pub(super) const TURNSTILE: Range<u64> = 1..2;
+const TURNSTILE: Range<u64> = 1..2;
 
 /// How long newcomers queue for the turnstile. The one ahead may be stopped.
 const TURNSTILE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,7 +54,7 @@ pub(super) const fn queue_byte(ticket: Ticket) -> u64 {
 /// Opens the same file again, with a new open file description that has locks of its own.
 ///
 /// This does not use the file's name, which may belong to another file by now.
-pub(super) fn reopen(file: &File) -> io::Result<File> {
+fn reopen(file: &File) -> io::Result<File> {
     File::options().read(true).write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
@@ -147,15 +153,76 @@ fn flock(kind: libc::c_int, bytes: &Range<u64>) -> libc::flock {
     }
 }
 
+/// An open file description of a key's file.
+#[derive(Debug)]
+pub(super) struct KeyFile {
+    pub(super) file: File,
+    pub(super) inode: u64,
+    /// Whether a [`LockedFile`] uses this description. Threads share its locks, so the kernel does not keep them apart.
+    is_in_use: AtomicBool,
+}
+
+impl KeyFile {
+    pub(super) fn new(file: File) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self { inode: file.metadata()?.ino(), file, is_in_use: false.into() }))
+    }
+}
+
+/// A key's file whose mutex this thread has. The mutex is unlocked on drop.
+pub(super) struct LockedFile {
+    pub(super) opened: Arc<KeyFile>,
+    has_mutex: bool,
+}
+
+impl LockedFile {
+    /// Wraps a file that [`take_mutex`] has returned.
+    pub(super) fn new(locked: File) -> io::Result<Self> {
+        let opened = KeyFile::new(locked)?;
+        opened.is_in_use.store(true, Ordering::Relaxed);
+        Ok(Self { opened, has_mutex: true })
+    }
+
+    /// Takes the mutex through a description that stays open. Returns `None` if another process or thread has it.
+    pub(super) fn try_with(opened: Arc<KeyFile>) -> io::Result<Option<Self>> {
+        if opened.is_in_use.swap(true, Ordering::Acquire) {
+            return Ok(None);
+        }
+        let mut locked = Self { opened, has_mutex: false };
+        locked.has_mutex = try_lock(&locked.opened.file, &MUTEX)?;
+        Ok(locked.has_mutex.then_some(locked))
+    }
+
+    /// Unlocks the mutex and all other bytes before `end` in one step. So a waiter that wakes up finds the mutex free.
+    ///
+    /// A description serves one level, so no other level loses a lock.
+    pub(super) fn unlock_up_to(mut self, end: u64) -> io::Result<()> {
+        self.has_mutex = false;
+        unlock(&self.opened.file, &(MUTEX.start..end))
+    }
+}
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // A newcomer that had to wait has the turnstile, too.
+        if self.has_mutex
+            && let Err(error) = unlock(&self.opened.file, &(MUTEX.start..TURNSTILE.end))
+        {
+            log::debug!("the mutex of a key's file stays locked until the file is closed: {error}");
+        }
+        self.opened.is_in_use.store(false, Ordering::Release);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
     use std::ops::Range;
     use std::os::unix::fs::MetadataExt as _;
+    use std::sync::Arc;
     use std::thread;
     use std::time::Duration;
 
-    use super::{MUTEX, TURNSTILE, reopen, take_mutex, try_lock};
+    use super::{KeyFile, LockedFile, MUTEX, TURNSTILE, is_locked, reopen, take_mutex, try_lock};
 
     fn open(file: &File) -> File {
         reopen(file).expect("it can be opened again")
@@ -212,5 +279,29 @@ mod tests {
             drop(busy);
             assert!(newcomer.join().expect("it ends").expect("it works").is_some());
         });
+    }
+
+    #[test]
+    fn the_mutex_excludes_users_of_the_same_description_and_of_others() {
+        let file = tempfile::tempfile().expect("a file");
+        let [own, other] = [(); 2].map(|()| reopen(&file).and_then(KeyFile::new).expect("it opens"));
+        let take = |opened| LockedFile::try_with(Arc::clone(opened)).expect("it works");
+        let locked = take(&own).expect("the mutex is free");
+        for opened in [&own, &other, &own] {
+            assert!(take(opened).is_none());
+        }
+        drop(locked);
+        for opened in [&other, &own] {
+            assert!(take(opened).is_some());
+        }
+    }
+
+    #[test]
+    fn a_newcomer_keeps_only_its_own_bytes_after_its_change() {
+        let file = tempfile::tempfile().expect("a file");
+        assert!(try_lock(&file, &(0..4)).expect("it works"));
+        let opened = Arc::clone(&LockedFile::new(file).expect("it is open").opened);
+        let locked = [MUTEX, TURNSTILE, 2..3, 3..4].map(|byte| is_locked(&opened.file, &byte).expect("it works"));
+        assert_eq!(locked, [false, false, true, true]);
     }
 }

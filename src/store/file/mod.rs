@@ -7,11 +7,8 @@
 
 mod cleanup;
 mod directory;
-mod dismissal;
 mod doctor;
 mod format;
-mod key_file;
-mod list;
 mod liveness;
 mod lock;
 mod snapshot;
@@ -33,8 +30,8 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{AccessFlags, access};
 
 use self::directory::{Directory, Kind};
-use self::key_file::{KeyFile, LockedFile};
 use self::liveness::LivenessLock;
+use self::lock::{KeyFile, LockedFile};
 use self::snapshot::{Extent, MAX_READS, Snapshot};
 use self::wait::{FileWaiter, WaitPlan, WakeUp};
 use self::watch::DirectoryObserver;
@@ -225,7 +222,7 @@ impl FileBackend {
         let is_told = |was: &Holder| after.hold(was.lease).is_some_and(|is| is.revoked && !was.revoked);
         if written.is_ok() && (is_silent || before.holders.iter().any(is_told) || !dismissed.is_empty()) {
             touched = futimens(file, &TimeSpec::UTIME_NOW, &TimeSpec::UTIME_NOW);
-            dismissed.into_iter().for_each(dismissal::wake);
+            dismissed.into_iter().for_each(wait::wake_dismissed);
         }
         if let Some(change) = liveness_change {
             let unlocked = self.finish_change(locked, change, written.is_ok());
@@ -311,7 +308,7 @@ impl Store for FileBackend {
     }
 
     fn list(&self, _: Cx, _: Scope, _: Option<&str>) -> Result<Page, StoreError> {
-        list::all(&self.directory)
+        directory::list_keys(&self.directory)
     }
 
     fn delete_if(&self, _: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {

@@ -2,28 +2,41 @@
 //!
 //! The wait ends when a byte of another level is unlocked, when the time stamp of the file changes, at an instant that the
 //! record names, or when the waiter is sent away.
+//!
+//! A waiter far from the head only watches those right ahead of it. To be sent away, each waiter has a socket in the
+//! abstract namespace (unix(7)). A message only makes it read the record. Without one, it notices the change at its next read.
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
-use super::dismissal::DismissalSocket;
-use super::key_file::KeyFile;
-use super::lock::{self, queue_byte};
-use crate::model::{Holder, LevelState, Mode, OFFER, Record, Role, Timestamp, Waiter};
+use super::lock::{self, KeyFile, queue_byte};
+use crate::codes::log_info;
+use crate::model::{Holder, LevelId, LevelState, Mode, OFFER, Record, Role, Timestamp, Waiter};
 use crate::store::{WaitFor, lock as lock_mutex};
 
 /// How often to read the file if the kernel has no more inotify instances (`fs.inotify.max_user_instances`).
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a waiter that is not next leaves a change to those ahead of it.
+const COURTESY: Duration = Duration::from_millis(2);
+
+/// How often the third waiter in the queue reads the record. The fourth one does so half as often, and so on. Without
+/// this, the queue would stop if the waiters ahead were frozen when their turn comes.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often a waiter with terms does so. A message that sends it away does not reach another network namespace.
+const TERMS_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The events that end a wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,16 +61,6 @@ pub(super) enum WakeUp {
     /// The time is over.
     Timeout,
 }
-
-/// How long a waiter that is not next leaves a change to those ahead of it.
-const COURTESY: Duration = Duration::from_millis(2);
-
-/// How often the third waiter in the queue reads the record. The fourth one does so half as often, and so on. Without
-/// this, the queue would stop if the waiters ahead were frozen when their turn comes.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How often a waiter with terms does so. A message that sends it away does not reach another network namespace.
-const TERMS_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns what to wait for, given a record as an operation would find it. Returns `None` if it is time to act.
 ///
@@ -223,4 +226,49 @@ fn watch_file(file: &File) -> io::Result<Option<Inotify>> {
 pub(super) fn poll_timeout(span: Option<Duration>) -> PollTimeout {
     let Some(span) = span else { return PollTimeout::NONE };
     PollTimeout::try_from(span.as_millis() + 1).unwrap_or(PollTimeout::MAX)
+}
+
+/// The socket of a waiter.
+#[derive(Debug)]
+pub(super) struct DismissalSocket(UnixDatagram);
+
+impl DismissalSocket {
+    /// Creates the socket of a waiter. Returns `None` if this process may not have one.
+    fn bind(waiter: LevelId) -> Option<Self> {
+        let socket = UnixDatagram::bind_addr(&socket_address(waiter).ok()?).ok()?;
+        socket.set_nonblocking(true).ok()?;
+        Some(Self(socket))
+    }
+
+    /// Takes a message, if there is one.
+    fn clear(&self) {
+        // The error only says that there is none.
+        let _ = self.0.recv(&mut []);
+    }
+}
+
+impl AsFd for DismissalSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+/// Makes a waiter read the record.
+pub(super) fn wake_dismissed(waiter: LevelId) {
+    let send = || {
+        let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(true)?;
+        socket.send_to_addr(&[], &socket_address(waiter)?)
+    };
+    // A waiter that is dead, or not asleep yet, has no socket.
+    if let Err(error) = send()
+        && error.kind() != io::ErrorKind::ConnectionRefused
+    {
+        log_info!(NotNotified, "cannot wake the waiter {}: {error}", waiter.short());
+    }
+}
+
+/// Returns the name of a waiter's socket. All users can read it, so it has only the part of the id that `status` shows.
+fn socket_address(waiter: LevelId) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("dlock/{}", waiter.short()))
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+use super::address::Address;
 use super::auth::{Credentials, Login};
 use super::error::{RequestError, ServerError};
 use super::lease::PREFIX_LABEL;
-use super::url::Address;
 use crate::os::clock::BootInstant;
 use crate::store::api::error::shown;
 use crate::store::engine::CoarseTime;

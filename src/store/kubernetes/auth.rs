@@ -1,21 +1,29 @@
 //! Logs in: with a token, a client certificate, or what an `exec` plug-in of the kubeconfig prints.
 
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::SingleCertAndKey;
+use serde_json::{Value, json};
 
+use super::address::Address;
 use super::error::{RequestError, ServerError};
-use super::kubeconfig::{Cluster, Data};
-use super::plugin::{Output, Running};
-use super::source::Source;
-use super::url::Address;
+use super::kubeconfig::{Cluster, Data, Source};
 use crate::os::clock::{self, BootInstant};
-use crate::os::signal;
+use crate::os::{signal, sys};
+use crate::secret::Secret;
 use crate::store::lock;
+use crate::store::net::credentials;
 use crate::store::net::http::{ProxyRules, Security};
 use crate::store::net::tls::{self, Tls};
 use crate::store::net::verifier::{Trusted, Verifier};
@@ -25,6 +33,9 @@ const PLUGIN_POLL: Duration = Duration::from_millis(5);
 
 /// The shortest time between two runs of a plug-in while the server accepts its credentials.
 const PLUGIN_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long a plug-in may run before it is killed.
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The credentials for requests.
 pub(super) struct Credentials {
@@ -43,7 +54,7 @@ struct LoginState {
     /// When to ask the plug-in for the next credentials.
     refresh_at: Option<BootInstant>,
     /// The plug-in while it runs. It may take longer than one request has time.
-    running: Option<Running>,
+    running: Option<RunningPlugin>,
 }
 
 impl Login {
@@ -130,7 +141,7 @@ impl LoginState {
         };
         match plugin.poll(&mut self.running) {
             Ok(None) => {}
-            Ok(Some(Output { token, certificate, key, lifetime })) => {
+            Ok(Some(PluginOutput { token, certificate, key, lifetime })) => {
                 self.current = Some(credentials(Cluster { token, certificate, key, ..cluster.clone() }));
                 self.refresh_at = lifetime.map(|lifetime| BootInstant::now().after((lifetime / 2).max(PLUGIN_PAUSE)));
             }
@@ -169,4 +180,127 @@ fn tls_config(cluster: &Cluster) -> Result<ClientConfig, String> {
         config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     }
     Ok(config)
+}
+
+/// A program that prints credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Plugin {
+    program: PathBuf,
+    /// The `exec` section of the kubeconfig.
+    settings: Secret<Value>,
+    /// The value of `KUBERNETES_EXEC_INFO`.
+    info: Secret,
+}
+
+/// A running plug-in. It is killed on drop.
+pub(super) struct RunningPlugin {
+    child: Child,
+    printed: Vec<u8>,
+    until: BootInstant,
+}
+
+/// The credentials that a plug-in has printed.
+pub(super) struct PluginOutput {
+    pub(super) token: Option<Data>,
+    pub(super) certificate: Option<Data>,
+    pub(super) key: Option<Data>,
+    /// How long they are valid by this host's clock. If that is wrong, a refusal of the server starts the plug-in again.
+    pub(super) lifetime: Option<Duration>,
+}
+
+impl Plugin {
+    /// Parses the `exec` section of a kubeconfig in `folder`. Returns `None` if it names no program.
+    pub(super) fn parse(
+        exec: &Value,
+        folder: &Path,
+        cluster: &Value,
+        authority: Option<&Data>,
+    ) -> Result<Option<Self>, String> {
+        let Some(command) = exec["command"].as_str() else { return Ok(None) };
+        let mut spec = json!({ "interactive": false });
+        if exec["provideClusterInfo"] == true {
+            let mut extensions = cluster["extensions"].as_array().into_iter().flatten();
+            let config = extensions.find(|entry| entry["name"] == "client.authentication.k8s.io/exec");
+            spec["cluster"] = json!({
+                "server": cluster["server"],
+                "tls-server-name": cluster["tls-server-name"],
+                "insecure-skip-tls-verify": cluster["insecure-skip-tls-verify"],
+                "proxy-url": cluster["proxy-url"],
+                "certificate-authority-data": authority.map(Data::read).transpose()?.map(|pem| BASE64_STANDARD.encode(pem)),
+                "config": config.map(|entry| &entry["extension"]),
+            });
+        }
+        let info = json!({ "apiVersion": exec["apiVersion"], "kind": "ExecCredential", "spec": spec });
+        let program = if command.contains('/') { folder.join(command) } else { command.into() };
+        Ok(Some(Self { program, settings: Secret::new(exec.clone()), info: Secret::new(info.to_string()) }))
+    }
+
+    /// Starts the plug-in unless it is `running`. Returns its output if it has ended, and `None` at once otherwise.
+    fn poll(&self, running: &mut Option<RunningPlugin>) -> Result<Option<PluginOutput>, String> {
+        let failed = |why: &str| format!("the plug-in '{}' of the kubeconfig {why}", self.program.display());
+        let broken = |error: io::Error| failed(&format!("cannot be run: {}", sys::words(&error)));
+        let mut run = running.take().map_or_else(|| self.start(), Ok).map_err(broken)?;
+        // If SIGCHLD is ignored, the status is lost, and the output decides.
+        let status = run.child.try_wait().unwrap_or_else(|_| Some(std::process::ExitStatus::default()));
+        if let Some(stdout) = &mut run.child.stdout {
+            // The pipe does not block. What was read before that error is kept.
+            match credentials::read_output(stdout, &mut run.printed) {
+                Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Err(failed(&error.to_string())),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(broken(error)),
+                _ => {}
+            }
+        }
+        match status {
+            Some(status) if status.success() => {
+                PluginOutput::parse(&run.printed).map(Some).ok_or_else(|| failed("has printed no credentials"))
+            }
+            Some(status) => Err(failed(&format!("has failed ({status})"))),
+            None if run.until.left().is_zero() => Err(failed("has not ended within a minute")),
+            None => {
+                *running = Some(run);
+                Ok(None)
+            }
+        }
+    }
+
+    fn start(&self) -> io::Result<RunningPlugin> {
+        let list = |name: &str| self.settings.expose()[name].as_array().into_iter().flatten();
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let mut command = Command::new(&self.program);
+        command
+            .args(list("args").map(text))
+            .envs(list("env").map(|entry| (text(&entry["name"]), text(&entry["value"]))));
+        // Standard input belongs to the command under the lock.
+        command.env("KUBERNETES_EXEC_INFO", self.info.expose()).stdin(Stdio::null()).stdout(Stdio::piped());
+        let run = RunningPlugin {
+            child: crate::os::process::spawn_helper(&mut command)?,
+            printed: Vec::new(),
+            until: BootInstant::now().after(PLUGIN_TIMEOUT),
+        };
+        if let Some(stdout) = &run.child.stdout {
+            fcntl(stdout.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        }
+        Ok(run)
+    }
+}
+
+impl PluginOutput {
+    fn parse(printed: &[u8]) -> Option<Self> {
+        let status = &serde_json::from_slice::<Value>(printed).ok()?["status"];
+        let text = |name: &str| status[name].as_str().filter(|text| !text.is_empty());
+        let [token, certificate, key] = ["token", "clientCertificateData", "clientKeyData"]
+            .map(|name| text(name).map(|text| Data::Inline(Secret::new(text.to_owned()))));
+        let end = text("expirationTimestamp").and_then(|end| end.parse::<jiff::Timestamp>().ok());
+        let lifetime = end.map(|end| end.duration_since(jiff::Timestamp::now()).try_into().unwrap_or_default());
+        (token.is_some() || certificate.is_some()).then_some(Self { token, certificate, key, lifetime })
+    }
+}
+
+impl Drop for RunningPlugin {
+    fn drop(&mut self) {
+        // A plug-in that has become another user cannot be killed, and a wait for it could last forever.
+        if crate::os::process::kill_helper(&mut self.child).is_ok() {
+            let _ = self.child.wait();
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::url::Address;
+use super::address::Address;
 use crate::store::ErrorKind;
 use crate::store::api::error::PRUNE_ADVICE;
 use crate::store::net::error::{self, ClassifyError};

@@ -1,22 +1,29 @@
-//! Reads the server and the login of a context from the files of `kubectl`.
+//! Reads the server and the login as `kubectl` does: from a context in its files, or from the service account of a pod.
 
+use std::env;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::auth::Plugin;
 use super::document::{Document, YamlError};
-use super::plugin::Plugin;
-use super::source::Namespace;
 use crate::os::{sys, user_file};
 use crate::secret::Secret;
-use crate::store::net::location;
 use crate::store::net::socket::Endpoint;
+use crate::store::net::url;
 
 /// The settings of a user that dlock does not support. To ignore them would log in as another user.
 const UNSUPPORTED: [&str; 6] = ["auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra"];
+
+/// The directory in which a pod finds its service account.
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+
+/// The length above which the name of a missing file is rather a kubeconfig in base64, which no message may repeat.
+const MAX_PATH: usize = 255;
 
 /// The server of a cluster and the login for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +79,7 @@ impl Cluster {
         let host = rest.split('/').next().unwrap_or_default();
         Ok(Self {
             server: format!("{scheme}://{rest}"),
-            endpoint: location::host(host, if scheme == "http" { 80 } else { 443 }).map_err(|_| invalid)?,
+            endpoint: url::host(host, if scheme == "http" { 80 } else { 443 }).map_err(|_| invalid)?,
             server_from: from,
             login_from: "none".into(),
             authority: None,
@@ -130,12 +137,12 @@ impl Files {
     }
 
     /// Returns the names of the files, for a message.
-    pub(super) fn names(&self) -> String {
+    fn names(&self) -> String {
         let paths: Vec<String> = self.0.iter().map(|file| format!("'{}'", file.path.display())).collect();
         if paths.is_empty() { "there is none".into() } else { format!("in {}", paths.join(" and ")) }
     }
 
-    pub(super) fn current_context(&self) -> Option<String> {
+    fn current_context(&self) -> Option<String> {
         self.0.iter().find_map(|file| file.root().text("current-context"))
     }
 
@@ -225,7 +232,7 @@ impl Section<'_> {
         Some(Namespace { name: self.text("namespace")?, from: self.place("namespace") })
     }
 
-    pub(super) fn names_cluster_or_user(&self) -> bool {
+    fn names_cluster_or_user(&self) -> bool {
         self.has("cluster") || self.has("user")
     }
 
@@ -278,4 +285,119 @@ impl Section<'_> {
         let bytes = bytes.map_err(|_| format!("{}: '{inline}' is not base64", self.place(&inline)))?;
         Ok(Some(Data::Inline(Secret::new(String::from_utf8_lossy(&bytes).into_owned()))))
     }
+}
+
+/// The place of the settings. A nested run inherits it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Source {
+    /// The kubeconfig files. Of entries with the same name, the first one counts.
+    paths: Vec<PathBuf>,
+    pub(super) context: Option<String>,
+    /// The URL of the server of the pod, which counts if the files name none.
+    pod: Option<String>,
+    /// Whether the user has named the files, so that one of them has to exist.
+    is_named: bool,
+}
+
+/// A namespace and its origin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Namespace {
+    pub(super) name: String,
+    pub(super) from: String,
+}
+
+impl Source {
+    /// Chooses the first of: the URL's `file`, `KUBECONFIG`, and `~/.kube/config`.
+    pub(super) fn find(file: Option<PathBuf>, context: Option<String>, here: &Path) -> Self {
+        let listed = || {
+            let list = env::var_os("KUBECONFIG").filter(|list| !list.is_empty())?;
+            Some(env::split_paths(&list).filter(|path| *path != Path::new("")).map(|path| here.join(path)).collect())
+        };
+        let named: Option<Vec<PathBuf>> = file.map(|file| vec![file]).or_else(listed);
+        let is_named = named.is_some();
+        let paths =
+            named.unwrap_or_else(|| env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect());
+        let pod = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT")).map(|(host, port)| {
+            if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") }
+        });
+        Self { paths, context, pod, is_named }
+    }
+
+    /// Reads the settings, and the namespace for a URL without one.
+    ///
+    /// The first call fixes the choice, so that `kubectl config use-context` moves no running dlock.
+    pub(super) fn read(&mut self) -> Result<(Cluster, Namespace), String> {
+        if self.paths.iter().any(|path| path.as_os_str().len() > MAX_PATH && !path.exists()) {
+            return Err(
+                "KUBECONFIG has to name a file, not hold its contents; save them in a file, and set KUBECONFIG to its \
+                 path"
+                    .into(),
+            );
+        }
+        if !self.is_named && self.pod.is_some() {
+            // The user of a pod may have a home directory that it may not enter.
+            self.paths.retain(|path| path.exists());
+        }
+        let files = Files::read(&self.paths)?;
+        let pod = self.pod.as_ref().filter(|_| account_file("token").exists());
+        if files.is_empty() && (self.is_named || pod.is_none()) {
+            return Err(self.no_files());
+        }
+        let name = self.context.clone().or_else(|| files.current_context());
+        let context = name.as_ref().map(|name| files.context(name)).transpose()?;
+        let namespace = context.as_ref().and_then(Section::namespace);
+        let namespace = namespace.or_else(|| pod.and_then(|_| namespace_of_pod()));
+        let namespace = namespace.unwrap_or_else(|| Namespace { name: "default".into(), from: "default".into() });
+        let cluster = match (context, pod) {
+            (Some(context), None) => files.cluster(&context)?,
+            (Some(context), _) if context.names_cluster_or_user() => files.cluster(&context)?,
+            (_, Some(server)) => cluster_of_pod(server)?,
+            (None, None) => {
+                return Err(format!("the kubeconfig has no current context ({}); add '?context=NAME'", files.names()));
+            }
+        };
+        if name.is_none() {
+            self.paths.clear();
+            self.is_named = false;
+        }
+        self.context = name;
+        Ok((cluster, namespace))
+    }
+
+    fn no_files(&self) -> String {
+        let tried = self.paths.first().map_or_default(|path| format!(" at '{}'", path.display()));
+        if self.pod.is_some() && !self.is_named {
+            return format!(
+                "this pod has no token of a service account in '{SERVICE_ACCOUNT}', and there is no kubeconfig; set \
+                 'automountServiceAccountToken: true', or name a file with KUBECONFIG"
+            );
+        }
+        format!("there is no kubeconfig{tried}; name one with KUBECONFIG or '?kubeconfig=FILE'")
+    }
+}
+
+fn cluster_of_pod(server: &str) -> Result<Cluster, String> {
+    let from = "KUBERNETES_SERVICE_HOST";
+    Ok(Cluster {
+        authority: Some(Data::File(account_file("ca.crt"))),
+        token: Some(Data::File(account_file("token"))),
+        login_from: "the service account of the pod".into(),
+        ..Cluster::at(server, from.into())?
+    })
+}
+
+fn namespace_of_pod() -> Option<Namespace> {
+    if let Some(name) = variable("POD_NAMESPACE") {
+        return Some(Namespace { name, from: "POD_NAMESPACE".into() });
+    }
+    let name = Data::File(account_file("namespace")).read().ok()?.trim().to_owned();
+    Some(Namespace { name, from: "the service account of the pod".into() }).filter(|it| !it.name.is_empty())
+}
+
+fn account_file(name: &str) -> PathBuf {
+    Path::new(SERVICE_ACCOUNT).join(name)
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
 }

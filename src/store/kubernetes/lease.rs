@@ -4,8 +4,8 @@ use std::io;
 
 use serde_json::{Value, json};
 
+use super::address::Address;
 use super::error::RequestError;
-use super::url::Address;
 use crate::model::{Holder, Key, LevelId, Record, Timestamp};
 use crate::store::api::error::no_record;
 use crate::store::engine::RecentWrites;

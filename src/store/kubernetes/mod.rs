@@ -3,40 +3,35 @@
 //! Each key has one Lease, which dlock replaces only if its `resourceVersion` is unchanged. The server lets no Lease expire.
 //! Clients judge that by the `Date` of its answers, which has whole seconds.
 
+mod address;
 mod api;
 mod auth;
-mod date;
+mod clock;
 mod doctor;
 mod document;
 mod error;
 mod kubeconfig;
 mod lease;
-mod list;
-mod plugin;
-mod source;
+mod read;
 mod transact;
-mod url;
 mod wait;
 mod watch;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+pub use self::address::Address as KubernetesAddress;
 use self::api::{Api, Connection};
-use self::date::DateCheck;
+use self::clock::DateCheck;
 use self::error::{RequestError, ServerError};
 use self::lease::Lease;
-pub use self::url::Address as KubernetesAddress;
 use self::watch::Delivery;
-use super::engine::{Backend, Client, CoarseTime, Overflow, PollingObserver, Read, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, PollingObserver, Server as _, use_engine};
 use super::net::http::DATE_GRAIN;
-use super::net::socket::Endpoint;
-use super::{Observer, Page, Scope, SetupOutcome, StoreError};
+use super::{Cx, Observer, Page, Scope, SetupOutcome, StoreError};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::use_engine;
 
 /// The shortest lease. A heartbeat needs time for two requests, each of which is a round of consensus in the cluster.
 const MIN_TTL: Duration = Duration::from_secs(2);
@@ -73,41 +68,6 @@ impl KubernetesBackend {
     #[doc(hidden)]
     pub fn set_clock(&self, now: Option<Timestamp>) {
         self.client.clock.fix(now);
-    }
-
-    /// Reads the Lease with this name, and the server's time.
-    fn get(
-        &self,
-        connection: &mut Connection,
-        name: &str,
-        until: BootInstant,
-    ) -> Result<(Lease, CoarseTime), RequestError> {
-        let answer = self.api.send(connection, "get", &self.api.leases(&format!("/{name}")), &[], until)?;
-        if answer.is_missing_lease() {
-            return Ok((Lease::default(), answer.time()?));
-        }
-        let answer = answer.of_kind("Lease")?;
-        let time = answer.time()?;
-        let lease = Lease(answer.body);
-        // An update without a version would have no condition.
-        if lease.name() == Some(name) && lease.version().is_some() {
-            Ok((lease, time))
-        } else {
-            Err(RequestError::Protocol)
-        }
-    }
-
-    /// Reads a record that the caller will not change. That also works while the server takes no writes, and so no dry run.
-    fn look(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
-        match self.check_doubtful_date(connection, time, &lease, until) {
-            Ok(()) | Err(RequestError::Server(ServerError::Status { .. })) => self.snapshot(key, lease, time),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    fn snapshot(&self, key: &Key, lease: Lease, time: CoarseTime) -> Read<Self> {
-        Ok(Some(self.client.clock.snapshot(key, lease.record(key)?, time, lease)))
     }
 }
 
@@ -170,47 +130,4 @@ impl Backend for KubernetesBackend {
     fn log_in(&self) -> Result<(), RequestError> {
         self.api.login.await_plugin().map_err(RequestError::unchanged)
     }
-}
-
-impl Server for KubernetesBackend {
-    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
-        self.api.connect(cx.end())
-    }
-
-    fn endpoint(connection: &Connection) -> &Endpoint {
-        &connection.http.endpoint
-    }
-
-    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
-        self.check_doubtful_date(connection, time, &lease, until)?;
-        self.snapshot(key, lease, time)
-    }
-
-    fn read_many(
-        &self,
-        cx: Cx,
-        connection: &mut Connection,
-        keys: &[Key],
-        until: BootInstant,
-    ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_named(cx, connection, keys, until)
-    }
-
-    fn remove(
-        &self,
-        connection: &mut Connection,
-        snapshot: &Snapshot<Lease>,
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        self.delete_lease(connection, &snapshot.version, until)
-    }
-
-    fn swap(&self, connection: &mut Connection, write: &mut Write<'_, Lease>) -> Result<Swapped<Lease>, RequestError> {
-        self.replace(connection, write)
-    }
-}
-
-impl Overflow for KubernetesBackend {
-    type Queued = ();
 }

@@ -6,23 +6,79 @@ use serde_json::json;
 
 use super::KubernetesBackend;
 use super::api::{Connection, encoded};
-use super::date::Trust;
+use super::clock::Trust;
 use super::error::{RequestError, ServerError};
 use super::lease::Lease;
-use crate::model::{LevelState, Record};
+use crate::model::{Key, LevelState, Record};
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Backoff, Swapped, Transactions, Write};
-use crate::store::lock;
+use crate::store::engine::{Backoff, Overflow, Read, Server, Snapshot, Swapped, Transactions, Write};
+use crate::store::net::socket::Endpoint;
+use crate::store::{Cx, lock};
 
 /// The size of a record, in bytes, beyond which no client joins it. Annotations have 256 KiB, and pauses need some room.
 const MAX_RECORD: usize = 224 << 10;
 
-impl KubernetesBackend {
-    /// Writes a record on the condition that its Lease is unchanged, or still missing.
-    pub(super) fn replace(
+/// Returns the number of waiters and of the levels of holders. Pauses do not count.
+pub(super) fn participants(record: &Record) -> usize {
+    record.queue.len() + record.holders.iter().map(|holder| holder.levels.len()).sum::<usize>()
+}
+
+impl Server for KubernetesBackend {
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        self.api.connect(cx.end())
+    }
+
+    fn endpoint(connection: &Connection) -> &Endpoint {
+        &connection.http.endpoint
+    }
+
+    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
+        self.check_doubtful_date(connection, time, &lease, until)?;
+        self.snapshot(key, lease, time)
+    }
+
+    fn read_many(
+        &self,
+        cx: Cx,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        self.read_named(cx, connection, keys, until)
+    }
+
+    /// Deletes a Lease on the condition that it is unchanged. Returns whether it did.
+    fn remove(
         &self,
         connection: &mut Connection,
-        Write { call, before, after, .. }: &Write<'_, Lease>,
+        Snapshot { version: lease, .. }: &Snapshot<Lease>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let metadata = &lease.0["metadata"];
+        let (Some(name), Some(version), Some(uid)) = (lease.name(), lease.version(), metadata["uid"].as_str()) else {
+            return Err(RequestError::Protocol);
+        };
+        if metadata["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty()) {
+            let why = "the server would delete it later, even if it is held by then; remove the finalizer first";
+            return Err(RequestError::Invalid(format!("the Lease '{name}' has a finalizer, so {why}")));
+        }
+        let options = json!({ "preconditions": { "uid": uid, "resourceVersion": version } }).to_string();
+        // A proxy may drop the body of a DELETE. The server then takes the conditions from the query.
+        let path = self.api.leases(&format!("/{name}?uid={}&resourceVersion={}", encoded(uid), encoded(version)));
+        let answer = self.api.send(connection, "delete", &path, options.as_bytes(), until)?;
+        match answer.code {
+            200 => Ok(true),
+            404 | 409 => Ok(false),
+            _ => Err(answer.into_error()),
+        }
+    }
+
+    /// Writes a record on the condition that its Lease is unchanged, or still missing.
+    fn swap(
+        &self,
+        connection: &mut Connection,
+        Write { call, before, after, .. }: &mut Write<'_, Lease>,
     ) -> Result<Swapped<Lease>, RequestError> {
         if participants(after) > participants(&before.current) && after.encode().len() > MAX_RECORD {
             return Err(RequestError::Server(ServerError::Full));
@@ -61,37 +117,10 @@ impl KubernetesBackend {
         let lease = Lease(answer.of_kind("Lease")?.body);
         Ok(Swapped::Written(lease.version().is_some().then_some(lease)))
     }
-
-    /// Deletes a Lease on the condition that it is unchanged. Returns whether it did.
-    pub(super) fn delete_lease(
-        &self,
-        connection: &mut Connection,
-        lease: &Lease,
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        let metadata = &lease.0["metadata"];
-        let (Some(name), Some(version), Some(uid)) = (lease.name(), lease.version(), metadata["uid"].as_str()) else {
-            return Err(RequestError::Protocol);
-        };
-        if metadata["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty()) {
-            let why = "the server would delete it later, even if it is held by then; remove the finalizer first";
-            return Err(RequestError::Invalid(format!("the Lease '{name}' has a finalizer, so {why}")));
-        }
-        let options = json!({ "preconditions": { "uid": uid, "resourceVersion": version } }).to_string();
-        // A proxy may drop the body of a DELETE. The server then takes the conditions from the query.
-        let path = self.api.leases(&format!("/{name}?uid={}&resourceVersion={}", encoded(uid), encoded(version)));
-        let answer = self.api.send(connection, "delete", &path, options.as_bytes(), until)?;
-        match answer.code {
-            200 => Ok(true),
-            404 | 409 => Ok(false),
-            _ => Err(answer.into_error()),
-        }
-    }
 }
 
-/// Returns the number of waiters and of the levels of holders. Pauses do not count.
-pub(super) fn participants(record: &Record) -> usize {
-    record.queue.len() + record.holders.iter().map(|holder| holder.levels.len()).sum::<usize>()
+impl Overflow for KubernetesBackend {
+    type Queued = ();
 }
 
 impl Transactions for KubernetesBackend {

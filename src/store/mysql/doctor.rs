@@ -1,12 +1,10 @@
 //! Checks whether a server and its settings are safe for locks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::Duration;
 
 use super::MysqlBackend;
 use super::error::RequestError;
-use super::filters::Filters;
-use super::replication::{Replicas, Replication};
+use super::replication::{Filters, Replicas, Replication};
 use super::schema::literal;
 use super::wire::auth;
 use super::wire::connection::Connection;
@@ -80,7 +78,7 @@ const CHECKS: [Check; 13] = [
 ];
 
 impl MysqlBackend {
-    pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine_server(&self) -> Result<Diagnosis, RequestError> {
         let until = self.until();
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&connection.server))?;

@@ -5,9 +5,9 @@
 
 use std::collections::HashMap;
 
-use super::wire::ssl_mode::SslMode;
+use super::wire::security::SslMode;
 use crate::store::net::drivers::{is_harmless, spelling, switch};
-use crate::store::net::location::Value;
+use crate::store::net::url::Value;
 
 /// The parameters of dlock, each with its other names in the spelling of [`spelling`].
 pub(super) const PARAMETERS: [(&str, Value, &[&str]); 13] = [

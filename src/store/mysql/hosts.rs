@@ -13,8 +13,7 @@ use super::wire::auth;
 use super::wire::connection::Connection;
 use crate::os::clock::BootInstant;
 use crate::store::net::credentials::Credentials;
-use crate::store::net::hosts::share_of_time;
-use crate::store::net::socket::Endpoint;
+use crate::store::net::socket::{Endpoint, share_of_time};
 use crate::store::{Cx, lock};
 
 /// The time for a login to another member. That one may be dead, and the last one may only have been slow once.

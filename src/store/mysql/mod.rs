@@ -8,7 +8,6 @@ mod crowd;
 mod doctor;
 mod drivers;
 mod error;
-mod filters;
 mod hosts;
 mod option_file;
 mod overflow;
@@ -16,14 +15,12 @@ mod presence;
 mod read;
 mod replication;
 mod schema;
-mod tables;
 mod transact;
-mod url;
 mod wait;
 mod watch;
 mod wire;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 pub use self::address::Address as MysqlAddress;
@@ -31,18 +28,14 @@ use self::error::{RequestError, ServerError};
 use self::hosts::Hosts;
 use self::schema::{CLOCK, Statements};
 use self::wire::connection::Connection;
-use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, Server as _, use_engine};
 use super::net::credentials::CurrentCredentials;
-use super::net::socket::Endpoint;
-use super::sql::rows;
-use super::sql::rows::QueryResult;
+use super::sql::rows::{self, QueryResult};
 use super::sql::versions::LockedRows;
-use super::{Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Cx, Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::use_engine;
 
 /// The number in the row of a key, which each write raises.
 type Version = u64;
@@ -160,8 +153,8 @@ impl Backend for MysqlBackend {
         })?)
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
-        self.examine_server(silence)
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        self.examine_server()
     }
 
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
@@ -190,69 +183,5 @@ impl Backend for MysqlBackend {
     fn close(&self) {
         self.client.watchers.close(|| ());
         self.client.idle.clear();
-    }
-}
-
-impl Server for MysqlBackend {
-    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
-        let has_own_lease = |connection: &mut Connection| self.has_own_lease(connection, cx);
-        let connection = self.hosts.connect(&self.credentials.get(), &has_own_lease, cx)?;
-        self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
-        Ok(connection)
-    }
-
-    fn endpoint(connection: &Connection) -> &Endpoint {
-        &connection.server
-    }
-
-    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        let results = RequestError::unless_missing(read::execute(connection, &self.statements.read(key), until))?;
-        results.map_or(Ok(None), |results| self.parse_read(key, &results))
-    }
-
-    fn read_many(
-        &self,
-        cx: Cx,
-        connection: &mut Connection,
-        keys: &[Key],
-        until: BootInstant,
-    ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_rows(connection, keys, cx.with_end(until))
-    }
-
-    fn swap(
-        &self,
-        connection: &mut Connection,
-        write: &mut Write<'_, Version>,
-    ) -> Result<Swapped<Version>, RequestError> {
-        self.release(connection, write)
-    }
-
-    fn remove(
-        &self,
-        connection: &mut Connection,
-        snapshot: &Snapshot<Version>,
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        let key = &snapshot.current.key;
-        let mut statements = vec![self.statements.delete(key, snapshot.version)];
-        statements.extend(snapshot.may_have_waiters().then(|| self.statements.delete_dead_waiters(key)));
-        match connection.execute(&statements, until) {
-            Err(failure) if failure.is_denied() => {
-                Err(RequestError::MayNotDelete(self.address.table.right_to_delete()))
-            }
-            results => Ok(results.map_err(RequestError::at_commit)?.first().is_some_and(|result| result.changed > 0)),
-        }
-    }
-
-    /// After a change of roles the next connection may reach the primary, so this closes those to a read-only server.
-    /// It does the same after an unknown error.
-    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
-        let is_left = connection.cluster.is_some() && failure.is_some_and(RequestError::is_of_this_member);
-        if failure.is_some_and(|failure| failure.is_read_only() || failure.is_unknown()) {
-            self.client.idle.clear();
-        } else if !is_left && connection.roll_back(cx.end()) {
-            self.client.keep(cx, connection);
-        }
     }
 }

@@ -1,16 +1,23 @@
-//! The tables, and the statements that use them.
+//! The tables, their creation, and the statements that use them.
 //!
 //! Each key has one row with its record as JSON text. The type JSON of MySQL would change the text. A second table has a
 //! row for each waiter that has renewed its sign of life. It also has the overflow queues, see [`crate::store::engine::overflow`].
 //!
 //! Users' text is written in hexadecimal, which means the same in every character set and SQL mode.
 
+use super::MysqlBackend;
+use super::error::{RequestError, ServerError};
+use super::wire::connection::Connection;
+use super::wire::session;
 use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL, hex};
-use crate::store::Scope;
+use crate::os::clock::BootInstant;
+use crate::store::api::error::shown;
+use crate::store::engine::Server as _;
 use crate::store::engine::overflow::BATCH_SIZE;
 use crate::store::net::into_text;
 use crate::store::sql::rows::{READ_BATCH, is_listed, overflow_name};
 use crate::store::sql::table::Table;
+use crate::store::{Cx, Scope};
 
 /// The server's clock in microseconds since the Unix epoch, when a statement begins. No time zone has an effect on it.
 pub(super) const CLOCK: &str = "CAST(@@timestamp * 1000000 AS UNSIGNED)";
@@ -270,7 +277,7 @@ pub(super) fn unique_keys(table: &Table) -> String {
 }
 
 /// Returns the statements that create the tables, if they do not exist.
-pub(super) fn creation(table: &Table) -> [String; 2] {
+fn creation(table: &Table) -> [String; 2] {
     let text = "CHARACTER SET utf8mb4 COLLATE utf8mb4_bin NOT NULL";
     let name = |length| format!("name VARCHAR({length}) {text}");
     [
@@ -308,6 +315,55 @@ pub(super) fn script(table: &Table, database: &str, user: &str) -> String {
 
 fn text(record: &Record) -> String {
     into_text(record.encode())
+}
+
+impl MysqlBackend {
+    /// Creates the tables if they do not exist.
+    pub(super) fn create_tables(&self, until: BootInstant) -> Result<(), RequestError> {
+        if RequestError::unless_missing(self.execute(&[self.look_at_tables()], Cx::until(until)))?.is_some() {
+            return Ok(());
+        }
+        self.with_connection(Cx::until(until), |connection, until| {
+            create(connection, &creation(&self.address.table), until)
+        })
+    }
+
+    /// Returns whether the first lock would create the tables. Fails as that lock would if it could not.
+    pub(super) fn would_create_tables(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        if RequestError::unless_missing(connection.execute(&[self.look_at_tables()], until))?.is_some() {
+            return Ok(false);
+        }
+        // The server checks the rights for a statement when it prepares it. The names of tables have no quotes.
+        let prepare = |statement: String| {
+            [format!("PREPARE dlock_creation FROM '{statement}'"), "DEALLOCATE PREPARE dlock_creation".into()]
+        };
+        create(connection, creation(&self.address.table).map(prepare).as_flattened(), until)?;
+        Ok(true)
+    }
+
+    /// Returns a statement that fails if a table is missing.
+    fn look_at_tables(&self) -> String {
+        let table = &self.address.table;
+        format!("SELECT 1 FROM {}, {} LIMIT 0", table.records(), table.liveness())
+    }
+}
+
+/// Executes statements that need the right to create the tables, unless the server is a replica.
+fn create(connection: &mut Connection, statements: &[String], until: BootInstant) -> Result<(), RequestError> {
+    if !session::takes_writes(&connection.execute(&[format!("SELECT {READ_ONLY}")], until)?[0], 0) {
+        return Err(RequestError::Server(ServerError::Replica).unchanged());
+    }
+    match connection.execute(statements, until) {
+        Err(failure) if failure.is_denied() => {
+            let RequestError::Server(ServerError::Refused(error)) = failure.cause() else { return Err(failure) };
+            Err(RequestError::Server(ServerError::Unprepared(shown(&error.message))).unchanged())
+        }
+        created => created.map(drop),
+    }
 }
 
 #[cfg(test)]

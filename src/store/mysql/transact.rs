@@ -13,19 +13,99 @@ use std::time::Duration;
 
 use super::error::{RequestError, ServerError};
 use super::presence::evicted;
-use super::read::outwait_lock;
+use super::read::{self, outwait_lock};
 use super::replication::execute_commit;
 use super::schema::{self, USUAL_TIMEOUT, leave_turnstile};
 use super::wire::connection::{Connection, PRESENCE};
 use super::wire::session;
 use super::{MysqlBackend, Version};
-use crate::model::{Clock, LevelState, Record, Timestamp};
+use crate::model::{Clock, Key, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server as _, Swapped, Transactions, Write};
+use crate::store::Cx;
+use crate::store::engine::{
+    Admission, Backend as _, Begun, Call, Delay, Read, Server, Snapshot, Swapped, Transactions, Write,
+};
+use crate::store::net::socket::Endpoint;
 use crate::store::sql::crowd::Crowd as _;
 
 /// How long the server usually waits for the next statement in a transaction.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Server for MysqlBackend {
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        let has_own_lease = |connection: &mut Connection| self.has_own_lease(connection, cx);
+        let connection = self.hosts.connect(&self.credentials.get(), &has_own_lease, cx)?;
+        self.lacks_named_locks.fetch_or(connection.is_galera, Ordering::Relaxed);
+        Ok(connection)
+    }
+
+    fn endpoint(connection: &Connection) -> &Endpoint {
+        &connection.server
+    }
+
+    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let results = RequestError::unless_missing(read::execute(connection, &self.statements.read(key), until))?;
+        results.map_or(Ok(None), |results| self.parse_read(key, &results))
+    }
+
+    fn read_many(
+        &self,
+        cx: Cx,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        self.read_rows(connection, keys, cx.with_end(until))
+    }
+
+    /// Writes a release in one round trip, if the row still has the same version.
+    fn swap(
+        &self,
+        connection: &mut Connection,
+        write: &mut Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        if connection.is_semi_sync {
+            // Only the usual way finds out whether a replica has the change.
+            return Ok(Swapped::Again);
+        }
+        let update = self.statements.update(&write.after, write.before.version, self.limit(write.call));
+        let disappear = write.call.me.filter(|_| self.has_presence()).map(|me| self.disappear_if_changed(me));
+        match connection.execute(&[update].into_iter().chain(disappear).collect::<Vec<_>>(), write.call.until) {
+            Ok(results) if results.first().is_some_and(|result| result.changed > 0) => Ok(Swapped::Written(None)),
+            Err(failure) if !failure.is_locked_out() && !failure.is_collision() => Err(failure.at_commit()),
+            // Another client has changed the row or keeps it locked. The usual way finds out more.
+            _ => Ok(Swapped::Again),
+        }
+    }
+
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let key = &snapshot.current.key;
+        let mut statements = vec![self.statements.delete(key, snapshot.version)];
+        statements.extend(snapshot.may_have_waiters().then(|| self.statements.delete_dead_waiters(key)));
+        match connection.execute(&statements, until) {
+            Err(failure) if failure.is_denied() => {
+                Err(RequestError::MayNotDelete(self.address.table.right_to_delete()))
+            }
+            results => Ok(results.map_err(RequestError::at_commit)?.first().is_some_and(|result| result.changed > 0)),
+        }
+    }
+
+    /// After a change of roles the next connection may reach the primary, so this closes those to a read-only server.
+    /// It does the same after an unknown error.
+    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
+        let is_left = connection.cluster.is_some() && failure.is_some_and(RequestError::is_of_this_member);
+        if failure.is_some_and(|failure| failure.is_read_only() || failure.is_unknown()) {
+            self.client.idle.clear();
+        } else if !is_left && connection.roll_back(cx.end()) {
+            self.client.keep(cx, connection);
+        }
+    }
+}
 
 impl Transactions for MysqlBackend {
     const HAS_ROW_LOCKS: bool = true;
@@ -180,26 +260,6 @@ impl MysqlBackend {
     /// Returns the server's time at which the caller gives up.
     fn limit(&self, call: &Call<'_>) -> Timestamp {
         self.client.clock.now().after(call.until.left())
-    }
-
-    /// Writes a release in one round trip, if the row still has the same version.
-    pub(super) fn release(
-        &self,
-        connection: &mut Connection,
-        write: &Write<'_, Version>,
-    ) -> Result<Swapped<Version>, RequestError> {
-        if connection.is_semi_sync {
-            // Only the usual way finds out whether a replica has the change.
-            return Ok(Swapped::Again);
-        }
-        let update = self.statements.update(&write.after, write.before.version, self.limit(write.call));
-        let disappear = write.call.me.filter(|_| self.has_presence()).map(|me| self.disappear_if_changed(me));
-        match connection.execute(&[update].into_iter().chain(disappear).collect::<Vec<_>>(), write.call.until) {
-            Ok(results) if results.first().is_some_and(|result| result.changed > 0) => Ok(Swapped::Written(None)),
-            Err(failure) if !failure.is_locked_out() && !failure.is_collision() => Err(failure.at_commit()),
-            // Another client has changed the row or keeps it locked. The usual way finds out more.
-            _ => Ok(Swapped::Again),
-        }
     }
 }
 

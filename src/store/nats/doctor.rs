@@ -82,7 +82,7 @@ const CHECKS: [Check; 12] = [
 ];
 
 impl NatsBackend {
-    pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine_server(&self) -> Result<Diagnosis, RequestError> {
         let until = self.until();
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let server = connection.server.clone();

@@ -4,18 +4,12 @@
 //! read. Each waiter and each holder subscribes to a subject of its own, on which other clients notify it of changes.
 
 mod address;
-mod creation;
 mod doctor;
-mod entries;
 mod error;
-mod list;
 mod overflow;
-mod purge;
 mod read;
 mod schema;
-mod swap;
 mod transact;
-mod url;
 mod value;
 mod wait;
 mod watch;
@@ -29,17 +23,14 @@ pub use self::address::Address as NatsAddress;
 use self::error::{RequestError, ServerError};
 use self::value::Version;
 use self::wire::connection::{Connection, KnownServer};
-use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, Server as _, use_engine};
 use super::net::credentials::CurrentCredentials;
-use super::net::hosts::share_of_time;
-use super::net::socket::Endpoint;
+use super::net::socket::share_of_time;
 use super::retry::retry;
-use super::{ErrorKind, Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl, lock};
+use super::{Cx, ErrorKind, Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl, lock};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::use_engine;
 
 /// The maximum number of servers to try that the URL does not name. They share the time with the others, and clients may
 /// be unable to reach them.
@@ -164,8 +155,8 @@ impl Backend for NatsBackend {
         time.map_err(RequestError::unchanged)
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
-        self.examine_server(silence)
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        self.examine_server()
     }
 
     /// Creates the bucket if it is missing, and checks its settings.
@@ -186,68 +177,5 @@ impl Backend for NatsBackend {
 
     fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
         Ok(Box::new(watch::Listener::new(self, key)?))
-    }
-}
-
-impl Server for NatsBackend {
-    const FAILS_OVER: bool = true;
-
-    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
-        let until = cx.end();
-        let servers = lock(&self.servers).clone();
-        let first = self.first_server.load(Ordering::Relaxed);
-        let credentials = self.credentials.get();
-        let (access, tls) = (&credentials.access, &credentials.tls);
-        let mut connection = Connection::open(&servers, first, access, tls, &|info| self.creation_check(info), until)?;
-        self.reports_time.store(connection.info.reports_time(), Ordering::Relaxed);
-        self.finish_login(&mut connection, share_of_time(until, self.address.hosts.len()))
-            .map_err(|failure| failure.at_server(&connection.server).unchanged())?;
-        let mut servers = lock(&self.servers);
-        servers.truncate(self.address.hosts.len());
-        let others = connection.info.servers().filter(|server| !self.address.hosts.contains(&server.endpoint));
-        servers.extend(others.take(MAX_OTHER_SERVERS));
-        // A server that has answered comes first again, so that unreachable ones cost no time.
-        if let Some(good) = servers.iter().position(|server| server.endpoint == connection.server) {
-            self.first_server.store(good, Ordering::Relaxed);
-        }
-        drop(servers);
-        Ok(connection)
-    }
-
-    fn endpoint(connection: &Connection) -> &Endpoint {
-        &connection.server
-    }
-
-    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        self.read_snapshot(connection, key, false, until)
-    }
-
-    fn read_many(
-        &self,
-        _: Cx,
-        connection: &mut Connection,
-        keys: &[Key],
-        until: BootInstant,
-    ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_snapshots(connection, keys, false, self.end_of_read(until))
-    }
-
-    fn remove(
-        &self,
-        connection: &mut Connection,
-        snapshot: &Snapshot<Version>,
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        self.purge_key(connection, snapshot, until)
-    }
-
-    fn swap(
-        &self,
-        connection: &mut Connection,
-        write: &mut Write<'_, Version>,
-    ) -> Result<Swapped<Version>, RequestError> {
-        let Swapped::Written(version) = self.write_record(connection, write)? else { return Ok(Swapped::Lost) };
-        self.shorten_entries(connection, write);
-        Ok(if self.withdraw(connection, write)? { Swapped::Lost } else { Swapped::Written(version) })
     }
 }

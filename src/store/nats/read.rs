@@ -1,4 +1,4 @@
-//! Reads records together with the time of the stream's leader.
+//! Lists the keys, and reads records together with the time of the stream's leader.
 //!
 //! # Time
 //! The lock rules use a time that the leader of the stream reported *after* the operation began and before the change
@@ -17,17 +17,30 @@
 //! Each leader has its own clock. A record names the clock that its timestamps refer to, and the time of that clock
 //! when the record was written. Under another leader the timestamps are moved as if no time had passed since. A lease
 //! may then last longer by up to its TTL, but never shorter. Pauses and minimum hold times keep their recorded ends.
+//!
+//! # New buckets
+//! A single server of version 2.9.10 crashes on a request for a message of a bucket that it is still creating. Clients that
+//! start at once on a new store would cause that. So on single servers before 2.10, each connection checks that the bucket is
+//! complete before it reads. The check goes along with the login, so a bucket in use costs no further round trip.
+//!
+//! If a user deletes the bucket, the next read on each open connection comes without a check.
 
-use super::NatsBackend;
+use serde_json::json;
+
 use super::error::{RequestError, ServerError};
 use super::schema::{self, StreamInfo};
-use super::swap::parse_write_reply;
-use super::value::{Snapshot, Value, Version, clock_offset, converted, read_liveness};
-use super::wire::connection::{ApiRequest, Connection, plain};
+use super::value::{Snapshot, Value, Version, clock_offset, converted, parse_write_reply, read_liveness};
+use super::wire::connection::{ApiRequest, Connection, ServerInfo, plain};
+use super::{NatsBackend, address};
+use crate::codes::log_warn_if_new;
 use crate::model::{Key, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::api::error::no_record;
 use crate::store::engine::Read;
+use crate::store::{Cx, Page};
+
+/// The number of subjects by which a page overlaps the last one.
+const OVERLAP: usize = 1000;
 
 impl NatsBackend {
     /// Reads the record of a key together with the server's time.
@@ -108,7 +121,7 @@ impl NatsBackend {
     }
 
     /// Returns a request to store a message whose timestamp tells the time of an old server.
-    pub(super) fn tick_request(&self) -> ApiRequest {
+    fn tick_request(&self) -> ApiRequest {
         plain(self.address.bucket.publish_subject(&self.address.bucket.clock()), "")
     }
 
@@ -143,6 +156,71 @@ impl NatsBackend {
             clock,
         };
         Ok(Snapshot { is_converted: offset.is_some(), ..Snapshot::new(key, stored, liveness, now, version) })
+    }
+
+    /// Returns the request for the state of the bucket, or `None` if reads on this server need no check.
+    pub(super) fn creation_check(&self, server: &ServerInfo) -> Option<ApiRequest> {
+        server.is_old_and_single().then(|| schema::info_request(&self.address))
+    }
+
+    /// Receives the reply to the [`Self::creation_check`] of a login. If it is an error, the next read asks again and reports it.
+    pub(super) fn finish_login(&self, connection: &mut Connection, until: BootInstant) -> Result<(), RequestError> {
+        if let Some(reply) = connection.first_reply(until)? {
+            let info = schema::parse_info(&reply, &self.address);
+            connection.bucket_is_complete = matches!(info, Ok(Some(info)) if info.state.last_seq > 0);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the bucket may be read. If not, it is missing or still being created.
+    ///
+    /// To find out, this may write a message. The server answers writes only after it has set up the bucket.
+    fn may_read_bucket(&self, connection: &mut Connection, until: BootInstant) -> Result<bool, RequestError> {
+        if connection.bucket_is_complete {
+            return Ok(true);
+        }
+        let Some(check) = self.creation_check(&connection.info) else { return Ok(true) };
+        let exists = |info: &[u8]| matches!(schema::parse_info(info, &self.address), Ok(Some(_)));
+        let replies = connection.request_with(&[check], &[self.tick_request()], exists, until)?;
+        let Some(info) = schema::parse_info(&replies[0], &self.address)? else { return Ok(false) };
+        connection.bucket_is_complete = info.state.last_seq > 0 || !replies[1].is_empty();
+        Ok(connection.bucket_is_complete)
+    }
+
+    /// Returns a page of the keys. `from` has the offset at which the last page has ended, and its last subject.
+    ///
+    /// The server sorts the subjects, and returns up to 100,000 from an offset on. A deletion moves all later subjects forward.
+    /// So a page has to begin with a subject that the last one had, or else some may be missing between the two.
+    pub(super) fn list_subjects(
+        &self,
+        cx: Cx,
+        connection: &mut Connection,
+        from: Option<&str>,
+    ) -> Result<Page, RequestError> {
+        let (end, last) = from.and_then(|from| from.split_once(' ')).unwrap_or_default();
+        let mut offset: usize = end.parse().unwrap_or_default();
+        let (bucket, prefix) = (&self.address.bucket, self.address.bucket.records());
+        let info = loop {
+            offset = offset.saturating_sub(OVERLAP);
+            let request = json!({ "subjects_filter": format!("{prefix}>"), "offset": offset }).to_string();
+            let request = plain(bucket.stream_api("INFO"), request);
+            let reply = &connection.request(&[request], self.end_of_read(cx.end()))?[0];
+            let info = schema::parse_info(reply, &self.address)?.unwrap_or_default();
+            if offset == 0 || info.state.subjects.keys().next().is_some_and(|first| first.as_str() <= last) {
+                break info;
+            }
+        };
+        let subjects = info.state.subjects;
+        let end = offset + subjects.len();
+        let next = subjects.keys().next_back().filter(|_| end < info.total).map(|last| format!("{end} {last}"));
+        let mut keys = Vec::new();
+        for subject in subjects.into_keys().filter(|subject| subject.as_str() > last) {
+            match subject.strip_prefix(&prefix).and_then(address::decode_key) {
+                Some(key) => keys.push(key),
+                None => log_warn_if_new!(ForeignEntry, "'{subject}' in bucket '{}' is not a valid key", bucket.name),
+            }
+        }
+        Ok(Page::new(keys, next))
     }
 }
 

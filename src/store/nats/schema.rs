@@ -157,7 +157,7 @@ pub(super) fn settings(bucket: &Bucket) -> Value {
 }
 
 /// Returns why an existing bucket is unsuitable for locks, or `None` if it is suitable.
-pub(super) fn fault(config: &Config, bucket: &Bucket) -> Option<String> {
+fn fault(config: &Config, bucket: &Bucket) -> Option<String> {
     let storage = bucket.storage.name();
     let wanted = bucket.replicas.filter(|wanted| config.num_replicas < *wanted);
     if config.storage != storage && bucket.storage == Storage::File {

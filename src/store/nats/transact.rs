@@ -1,21 +1,29 @@
-//! Changes records with compare-and-swap.
+//! Changes records with compare-and-swap, and deletes them.
 //!
 //! A change reads the record, applies the lock rules to it, and writes the result on the condition that the record has
 //! not changed since. Only the reply to the write tells whether it succeeded.
+//!
+//! Only a purge frees the space of messages, and it needs none itself. A purge spares all messages from a given sequence number
+//! on. A subject has only its last message, so that makes a purge conditional on the version that was read.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::NatsBackend;
-use super::error::{RequestError, ServerError};
-use super::schema;
-use super::swap::swap;
-use super::value::{Snapshot, Version, encode_liveness, read_liveness, swap_headers};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::error::{ApiError, RequestError, ServerError, is_missing_permission};
+use super::schema::{self, StreamInfo};
+use super::value::{Snapshot, Version, encode_liveness, read_liveness, swap, swap_headers};
 use super::wire::connection::{ApiRequest, Connection, plain};
+use super::{MAX_OTHER_SERVERS, NatsBackend};
 use crate::codes::log_info;
-use crate::model::{LevelId, Timestamp};
+use crate::model::{Key, LevelId, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::engine::notify::LOOK;
-use crate::store::engine::{Backend as _, Backoff, Call, Liveness, Read, Server as _, Swapped, Transactions, Write};
+use crate::store::engine::{Backend as _, Backoff, Call, Liveness, Read, Server, Swapped, Transactions, Write};
+use crate::store::net::socket::{Endpoint, share_of_time};
+use crate::store::{Cx, lock};
 
 /// How long a holder may rely on the sequence number of its record. In a new bucket, numbers begin again.
 const MAX_VERSION_AGE: Duration = Duration::from_millis(500);
@@ -31,6 +39,79 @@ const HOLDER_RESERVE: usize = 32 << 10;
 pub(super) fn record_limit(connection: &Connection) -> usize {
     let longest = connection.info.max_payload;
     longest - HOLDER_RESERVE.min(longest / 2)
+}
+
+impl Server for NatsBackend {
+    const FAILS_OVER: bool = true;
+
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        let until = cx.end();
+        let servers = lock(&self.servers).clone();
+        let first = self.first_server.load(Ordering::Relaxed);
+        let credentials = self.credentials.get();
+        let (access, tls) = (&credentials.access, &credentials.tls);
+        let mut connection = Connection::open(&servers, first, access, tls, &|info| self.creation_check(info), until)?;
+        self.reports_time.store(connection.info.reports_time(), Ordering::Relaxed);
+        self.finish_login(&mut connection, share_of_time(until, self.address.hosts.len()))
+            .map_err(|failure| failure.at_server(&connection.server).unchanged())?;
+        let mut servers = lock(&self.servers);
+        servers.truncate(self.address.hosts.len());
+        let others = connection.info.servers().filter(|server| !self.address.hosts.contains(&server.endpoint));
+        servers.extend(others.take(MAX_OTHER_SERVERS));
+        // A server that has answered comes first again, so that unreachable ones cost no time.
+        if let Some(good) = servers.iter().position(|server| server.endpoint == connection.server) {
+            self.first_server.store(good, Ordering::Relaxed);
+        }
+        drop(servers);
+        Ok(connection)
+    }
+
+    fn endpoint(connection: &Connection) -> &Endpoint {
+        &connection.server
+    }
+
+    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        self.read_snapshot(connection, key, false, until)
+    }
+
+    fn read_many(
+        &self,
+        _: Cx,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        self.read_snapshots(connection, keys, false, self.end_of_read(until))
+    }
+
+    /// See [`Server::remove`](crate::store::engine::Server::remove).
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        Snapshot { current: record, version, .. }: &Snapshot,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let (bucket, key) = (&self.address.bucket, &record.key);
+        // If the record is still unchanged after this, the entries up to here are those of an old queue.
+        let had_long_queue = record.has_overflow || record.overflow_start > 0;
+        let info = if had_long_queue { schema::read_info(connection, &self.address, until)? } else { None };
+        self.purge(connection, &bucket.liveness(key), version.liveness, until)?;
+        let is_purged = self.purge(connection, &bucket.record(key), version.sequence, until)?;
+        if let Some(info) = info.filter(|_| is_purged) {
+            self.purge(connection, &bucket.overflow(key, "*"), info.state.last_seq, until)?;
+        }
+        Ok(is_purged)
+    }
+
+    fn swap(
+        &self,
+        connection: &mut Connection,
+        write: &mut Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        let Swapped::Written(version) = self.write_record(connection, write)? else { return Ok(Swapped::Lost) };
+        self.shorten_entries(connection, write);
+        Ok(if self.withdraw(connection, write)? { Swapped::Lost } else { Swapped::Written(version) })
+    }
 }
 
 impl Transactions for NatsBackend {
@@ -71,7 +152,7 @@ impl Transactions for NatsBackend {
 
 impl NatsBackend {
     /// Writes a record if it has changed, and notifies the clients that the change affects.
-    pub(super) fn write_record(
+    fn write_record(
         &self,
         connection: &mut Connection,
         write: &Write<'_, Version>,
@@ -176,4 +257,56 @@ impl NatsBackend {
         let headers = swap_headers(snapshot, &bucket.stream(), sequence, None);
         Ok(swap(connection, ApiRequest { headers, ..plain(subject, encode_liveness(liveness)) }, until)?.is_some())
     }
+
+    /// Fails if the bucket allows no purge, or if one could cost it other keys.
+    ///
+    /// A server of a cluster repeats its last purges after a crash. Before 2.9.18 it does so without their filters
+    /// (nats-server, issue 4196).
+    pub(super) fn check_purge(&self, info: &StreamInfo) -> Result<(), RequestError> {
+        let name = &self.address.bucket.name;
+        if info.config.deny_purge {
+            Err(RequestError::Config(format!("bucket '{name}' has 'deny_purge', so no key can be deleted")))
+        } else if info.is_old_cluster() {
+            Err(RequestError::Config(format!(
+                "a cluster of servers before 2.10 can lose all of bucket '{name}' in a crash after a deletion; upgrade all \
+                 servers first"
+            )))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Deletes the messages of a subject up to the sequence number `last`. Returns whether there were any.
+    fn purge(
+        &self,
+        connection: &mut Connection,
+        subject: &str,
+        last: u64,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        // The server takes a limit of 1 for none.
+        if last == 0 {
+            return Ok(false);
+        }
+        let api = self.address.bucket.stream_api("PURGE");
+        let request = plain(api.clone(), json!({ "filter": subject, "seq": last + 1 }).to_string());
+        let reply = match connection.request(&[request], until) {
+            Err(RequestError::Server(ServerError::Protocol(text))) if is_missing_permission(&text) => {
+                return Err(RequestError::MayNotDelete(format!("the permission to publish to '{api}'")));
+            }
+            replies => replies?.swap_remove(0),
+        };
+        match serde_json::from_slice(&reply).map_err(|_| RequestError::Protocol)? {
+            PurgeReply { error: Some(error), .. } => Err(error.into()),
+            PurgeReply { purged, .. } => Ok(purged > 0),
+        }
+    }
+}
+
+/// The reply to a purge.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PurgeReply {
+    error: Option<ApiError>,
+    purged: u64,
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::address::{Address, decode};
+use super::address::{Address, decode_key};
 use super::{Connection, NatsBackend, RequestError};
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
@@ -39,7 +39,7 @@ impl Listener {
         loop {
             let wake = if keys.is_empty() { next(MAX_SILENCE) } else { BootInstant::now() };
             match self.connection.next_notification(wake)? {
-                Some(subject) => keys.extend(subject.strip_prefix(&prefix).and_then(decode)),
+                Some(subject) => keys.extend(subject.strip_prefix(&prefix).and_then(decode_key)),
                 None if !keys.is_empty() || until.is_some_and(|until| until.left().is_zero()) => {
                     return Ok(Changed::Keys(keys));
                 }

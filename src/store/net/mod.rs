@@ -7,12 +7,10 @@ pub(super) mod cancel;
 pub(super) mod credentials;
 pub(super) mod drivers;
 pub(super) mod error;
-pub(super) mod hosts;
 #[cfg(feature = "http")]
 pub(super) mod http;
 #[cfg(feature = "http")]
 pub(super) mod inherited;
-pub(super) mod location;
 pub(super) mod masking;
 pub(super) mod pem;
 pub(super) mod pool;
@@ -20,7 +18,6 @@ pub(super) mod pool;
 mod proxy;
 pub(super) mod socket;
 pub(super) mod stream;
-mod system_authorities;
 pub(super) mod tls;
 pub(super) mod url;
 pub(super) mod verifier;

@@ -2,17 +2,14 @@
 //!
 //! Every step has a timeout, including the lookup of host names.
 
-use std::fmt;
-use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
+use std::{fmt, fs, io};
 
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
-use super::hosts::share_of_time;
 use crate::os::clock::BootInstant;
 use crate::os::signal;
 
@@ -20,6 +17,9 @@ use crate::os::signal;
 ///
 /// Probes prevent a NAT gateway from forgetting an idle connection, and they detect half-open connections.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
+
+/// The time that a login to a distant server needs: ten round trips of 0.15 s.
+const DISTANT_LOGIN: Duration = Duration::from_millis(1500);
 
 /// The address of a server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -140,4 +140,13 @@ fn resolve(host: &str, port: u16, until: BootInstant) -> io::Result<Vec<SocketAd
     };
     signal::spawn("resolver", lookup)?;
     found.recv_timeout(until.left()).map_err(|_| io::Error::other("the name server does not answer"))?
+}
+
+/// Returns the end of the time for the first of `count` hosts, so that a silent host leaves time for the others.
+///
+/// The hosts get equal parts. If that is too little for a distant server, the first host gets up to a third of the time.
+pub(in crate::store) fn share_of_time(until: BootInstant, count: usize) -> BootInstant {
+    let left = until.left();
+    let equal_part = left / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+    BootInstant::now().after(equal_part.max(DISTANT_LOGIN.min(left / 3)))
 }

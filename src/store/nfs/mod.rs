@@ -12,25 +12,25 @@
 //! A call on a hard mount waits for as long as the server is silent. So dlock never touches the directory itself. It sends
 //! requests to a [`helper`] process, and stops to wait for them as on any other connection.
 
+mod address;
 mod connection;
 mod doctor;
 mod error;
 mod helper;
 mod protocol;
 mod transact;
-mod url;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+pub(crate) use self::address::NfsAddress;
 use self::connection::Connection;
 pub(crate) use self::connection::end_helper;
 use self::error::{Reported, RequestError};
 pub(crate) use self::helper::serve_if_asked;
 use self::protocol::{Found, Head, HelperRequest, Listed};
 use self::transact::Version;
-pub(crate) use self::url::NfsAddress;
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;

@@ -32,7 +32,7 @@ pub(super) enum HelperRequest {
 
 /// The name of one version of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Head {
+pub(in crate::store) struct Head {
     /// The number of all writes of the key.
     pub(super) number: u64,
     pub(super) nonce: u64,

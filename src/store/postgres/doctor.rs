@@ -1,7 +1,6 @@
 //! Checks whether a server and its settings are safe for locks.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use super::PostgresBackend;
 use super::error::{RequestError, in_other_schema, published};
@@ -94,7 +93,7 @@ const CHECKS: [Check; 16] = [
 ];
 
 impl PostgresBackend {
-    pub(super) fn examine_server(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+    pub(super) fn examine_server(&self) -> Result<Diagnosis, RequestError> {
         let until = self.until();
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let facts = self.collect(&mut connection).map_err(|failure| failure.at_server(&connection.server))?;

@@ -149,7 +149,7 @@ impl RequestError {
     }
 
     /// Returns whether the server is a standby, or another kind of read-only copy.
-    pub(super) fn is_from_standby(&self) -> bool {
+    fn is_from_standby(&self) -> bool {
         match self.cause() {
             Self::Server(ServerError::Refused(error)) => error.is_from_standby(),
             failure => {

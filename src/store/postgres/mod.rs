@@ -7,10 +7,8 @@
 
 mod address;
 mod crowd;
-mod delete;
 mod doctor;
 mod drivers;
-mod encoding;
 mod error;
 mod notify;
 mod overflow;
@@ -20,9 +18,7 @@ mod quiet_queue;
 mod read;
 mod schema;
 mod service;
-mod tables;
 mod transact;
-mod url;
 mod wait;
 mod watch;
 mod wire;
@@ -38,19 +34,15 @@ use self::schema::{CLOCK, Statements};
 use self::transact::UnconfirmedCommit;
 use self::wire::backlog::Backlog;
 use self::wire::connection::{Connection, Statement, plain, with};
-use super::engine::{Backend, Client, Read, Server, Snapshot, Swapped, Write};
+use super::engine::{Backend, Client, Server as _, use_engine};
 use super::net::cancel::CancelToken;
 use super::net::credentials::CurrentCredentials;
-use super::net::socket::Endpoint;
-use super::sql::rows;
-use super::sql::rows::QueryResult;
+use super::sql::rows::{self, QueryResult};
 use super::sql::versions::LockedRows;
-use super::{Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
+use super::{Cx, Observer, Page, Scope, SetupOutcome, StoreError, StoreUrl};
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::Cx;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::use_engine;
 
 /// The transaction that has last written a row, if it was read. Writes do not need it: they compare the record.
 type Version = Option<String>;
@@ -177,8 +169,8 @@ impl Backend for PostgresBackend {
         self.note_clock(&self.execute(&[plain(CLOCK)], cx)?)
     }
 
-    fn diagnose(&self, silence: Duration) -> Result<Diagnosis, RequestError> {
-        self.examine_server(silence)
+    fn diagnose(&self, _: Duration) -> Result<Diagnosis, RequestError> {
+        self.examine_server()
     }
 
     fn set_up(&self, until: BootInstant) -> Result<SetupOutcome, RequestError> {
@@ -211,55 +203,5 @@ impl Backend for PostgresBackend {
         }
         self.client.idle.clear();
         self.backlog.clear();
-    }
-}
-
-impl Server for PostgresBackend {
-    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
-        let is_in_charge = |connection: &mut Connection| self.is_in_charge(connection, cx);
-        Connection::open(&self.credentials.get(), &self.backlog, &is_in_charge, cx.end())
-    }
-
-    fn endpoint(connection: &Connection) -> &Endpoint {
-        &connection.server
-    }
-
-    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
-        self.read_row(connection, key, until)
-    }
-
-    fn read_many(
-        &self,
-        _: Cx,
-        connection: &mut Connection,
-        keys: &[Key],
-        until: BootInstant,
-    ) -> Result<Vec<Read<Self>>, RequestError> {
-        self.read_rows(connection, keys, until)
-    }
-
-    fn swap(
-        &self,
-        connection: &mut Connection,
-        write: &mut Write<'_, Version>,
-    ) -> Result<Swapped<Version>, RequestError> {
-        self.replace(connection, write)
-    }
-
-    fn remove(
-        &self,
-        connection: &mut Connection,
-        snapshot: &Snapshot<Version>,
-        until: BootInstant,
-    ) -> Result<bool, RequestError> {
-        self.delete_row(connection, snapshot, until)
-    }
-
-    /// Keeps a connection unless the next one may reach a better server.
-    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
-        connection.stream.wire().hurry = CancelToken::default();
-        if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(cx.end()) {
-            self.client.keep(cx, connection);
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde_json::json;
 
 use super::error::{RequestError, ServerError};
-use super::tables::FOR_SELECT;
+use super::schema::FOR_SELECT;
 use super::transact::millis;
 use super::wire::connection::{Connection, Statement, with};
 use super::{PostgresBackend, Version};

@@ -1,4 +1,4 @@
-//! Changes records in transactions.
+//! Changes and deletes records in transactions.
 //!
 //! The first round trip locks the row of a key and reads its record. The second one writes the changed record and
 //! commits. The server waits only briefly for the second one, so that a frozen client does not block others.
@@ -11,21 +11,24 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::{RequestError, ServerError};
 use super::read::query;
-use super::schema::{BEGIN, LIMITS};
-use super::tables::{FOR_SELECT, FOR_UPDATE};
+use super::schema::{BEGIN, CLOCK, FOR_SELECT, FOR_UPDATE, LIMITS};
 use super::wire::connection::{Connection, Statement, plain, with};
-use super::{PostgresBackend, Version, encoding};
+use super::{PostgresBackend, Version};
 use crate::codes::log_info;
 use crate::model::{Clock, Key, LevelId, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Admission, Backend as _, Begun, Call, Delay, Server as _, Swapped, Transactions, Write};
-use crate::store::lock;
+use crate::store::engine::{
+    Admission, Backend as _, Begun, Call, Delay, Read, Server, Snapshot, Swapped, Transactions, Write,
+};
+use crate::store::net::cancel::CancelToken;
 use crate::store::net::into_text;
+use crate::store::net::socket::Endpoint;
 use crate::store::sql::crowd::Crowd as _;
-use crate::store::sql::rows::QueryResult;
+use crate::store::sql::rows::{QueryResult, overflow_name};
+use crate::store::{Cx, lock};
 
 /// How long the server usually waits for the next statement in a transaction.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The maximum number of unconfirmed commits that are kept.
 const MAX_UNCONFIRMED: usize = 8;
@@ -34,6 +37,9 @@ const MAX_UNCONFIRMED: usize = 8;
 /// queue for the row. So the holder and the waiters of a key find few of them ahead.
 const NEWCOMER_LOCK: &str = "SELECT pg_advisory_xact_lock($1::bigint)";
 
+/// The beginnings of the JSON fields that only people read.
+const DESCRIPTIONS: [&str; 2] = [r#""note":""#, r#""program":""#];
+
 /// A commit to which the server has not replied. It may have taken effect, or may still do so.
 pub(super) struct UnconfirmedCommit {
     connection: Connection,
@@ -41,6 +47,86 @@ pub(super) struct UnconfirmedCommit {
     /// The record after the commit, if it takes effect.
     record: Record,
     now: Timestamp,
+}
+
+impl Server for PostgresBackend {
+    fn connect(&self, cx: Cx) -> Result<Connection, RequestError> {
+        let is_in_charge = |connection: &mut Connection| self.is_in_charge(connection, cx);
+        Connection::open(&self.credentials.get(), &self.backlog, &is_in_charge, cx.end())
+    }
+
+    fn endpoint(connection: &Connection) -> &Endpoint {
+        &connection.server
+    }
+
+    fn read(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        self.read_row(connection, key, until)
+    }
+
+    fn read_many(
+        &self,
+        _: Cx,
+        connection: &mut Connection,
+        keys: &[Key],
+        until: BootInstant,
+    ) -> Result<Vec<Read<Self>>, RequestError> {
+        self.read_rows(connection, keys, until)
+    }
+
+    /// Replaces a record in one round trip, if it is still the same.
+    fn swap(
+        &self,
+        connection: &mut Connection,
+        write: &mut Write<'_, Version>,
+    ) -> Result<Swapped<Version>, RequestError> {
+        let limit = write.call.until.left() * 9 / 10;
+        let mut statements = vec![
+            plain(BEGIN),
+            limits(limit, limit, IDLE_TIMEOUT),
+            self.replacement(&write.before.current, &write.after),
+        ];
+        statements.extend(self.channels.of_write(write));
+        statements.push(plain("COMMIT"));
+        match connection.execute(&statements, write.call.until) {
+            Ok(results) if is_committed(&results, Some(2)) => Ok(Swapped::Written(None)),
+            Err(failure) if !failure.is_locked_out() => Err(failure.at_commit()),
+            // Another client has changed the row or keeps it locked. The usual way finds out more.
+            _ => Ok(Swapped::Again),
+        }
+    }
+
+    /// Deletes the row of a key on the condition that no transaction has written it since it was read.
+    fn remove(
+        &self,
+        connection: &mut Connection,
+        snapshot: &Snapshot<Version>,
+        until: BootInstant,
+    ) -> Result<bool, RequestError> {
+        let (table, key) = (&self.address.table, &snapshot.current.key);
+        let version = snapshot.version.clone().ok_or(RequestError::Protocol)?;
+        let row = format!("DELETE FROM {} WHERE key = $1 AND xmin::text = $2", table.records());
+        let dead_waiters = format!("DELETE FROM {} WHERE key IN ($1, $2) AND until < ({CLOCK})", table.liveness());
+        let limit = until.left() * 9 / 10;
+        let mut statements =
+            vec![plain(BEGIN), limits(limit, limit, IDLE_TIMEOUT), with(&row, [key.as_str().into(), version])];
+        if snapshot.may_have_waiters() {
+            statements.push(with(&dead_waiters, [key.as_str().into(), overflow_name(key)]));
+        }
+        statements.push(plain("COMMIT"));
+        match connection.execute(&statements, until) {
+            // insufficient_privilege
+            Err(failure) if failure.code() == "42501" => Err(RequestError::MayNotDelete(table.right_to_delete())),
+            results => Ok(is_committed(&results.map_err(RequestError::at_commit)?, Some(2))),
+        }
+    }
+
+    /// Keeps a connection unless the next one may reach a better server.
+    fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
+        connection.stream.wire().hurry = CancelToken::default();
+        if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(cx.end()) {
+            self.client.keep(cx, connection);
+        }
+    }
 }
 
 impl Transactions for PostgresBackend {
@@ -215,28 +301,6 @@ impl PostgresBackend {
         with(&self.statements.renew_liveness, [name, waiter, until.micros().to_string()])
     }
 
-    /// Replaces a record in one round trip, if it is still the same.
-    pub(super) fn replace(
-        &self,
-        connection: &mut Connection,
-        write: &Write<'_, Version>,
-    ) -> Result<Swapped<Version>, RequestError> {
-        let limit = write.call.until.left() * 9 / 10;
-        let mut statements = vec![
-            plain(BEGIN),
-            limits(limit, limit, IDLE_TIMEOUT),
-            self.replacement(&write.before.current, &write.after),
-        ];
-        statements.extend(self.channels.of_write(write));
-        statements.push(plain("COMMIT"));
-        match connection.execute(&statements, write.call.until) {
-            Ok(results) if is_committed(&results, Some(2)) => Ok(Swapped::Written(None)),
-            Err(failure) if !failure.is_locked_out() => Err(failure.at_commit()),
-            // Another client has changed the row or keeps it locked. The usual way finds out more.
-            _ => Ok(Swapped::Again),
-        }
-    }
-
     fn replacement(&self, before: &Record, after: &Record) -> Statement<'_> {
         with(&self.statements.replace, [before.key.as_str().into(), self.text(before), self.text(after)])
     }
@@ -268,12 +332,12 @@ impl PostgresBackend {
     /// Returns a record as the database can store it.
     fn text(&self, record: &Record) -> String {
         let text = into_text(record.encode());
-        if self.lacks_characters.load(Ordering::Relaxed) { encoding::spell_out(&text) } else { text }
+        if self.lacks_characters.load(Ordering::Relaxed) { spell_out(&text) } else { text }
     }
 }
 
 /// Returns whether a transaction was committed, and its statement at the index `write` has changed a row.
-pub(super) fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
+fn is_committed(results: &[QueryResult], write: Option<usize>) -> bool {
     let is_written = write.is_none_or(|write| results.get(write).is_some_and(|result| result.changed > 0));
     is_written && results.last().is_some_and(|result| result.has_committed)
 }
@@ -287,4 +351,40 @@ pub(super) fn limits(lock: Duration, statement: Duration, idle: Duration) -> Sta
 pub(super) fn millis(span: Duration) -> String {
     // Zero would mean no limit, and the server accepts no greater number than this.
     span.as_millis().clamp(1, 0x7fff_ffff).to_string()
+}
+
+/// Fits the descriptions in a record to a database whose encoding lacks some characters.
+///
+/// Replaces each character of a note or a program that is not ASCII by its number: `–` becomes the text `\u{2013}`.
+///
+/// An escape of JSON would not do, because the server decodes those whenever it looks into a record.
+fn spell_out(record: &str) -> String {
+    let mut text = String::with_capacity(record.len());
+    let (mut is_description, mut is_escaped) = (false, false);
+    for character in record.chars() {
+        if is_description && !character.is_ascii() {
+            text.push('\\');
+            text.extend(character.escape_unicode());
+            continue;
+        }
+        text.push(character);
+        if character == '"' && !is_escaped {
+            is_description = !is_description && DESCRIPTIONS.iter().any(|field| text.ends_with(field));
+        }
+        is_escaped = character == '\\' && !is_escaped;
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    #[test]
+    fn only_descriptions_are_spelled_out() {
+        let record = json!({ "key": "é \"note\":\"é", "note": "a \"–\" \\", "owner": "é", "program": "日" });
+        let spelled: Value = serde_json::from_str(&super::spell_out(&record.to_string())).expect("JSON");
+        let note = "a \"\\u{2013}\" \\";
+        assert_eq!(spelled, json!({ "key": record["key"], "note": note, "owner": "é", "program": "\\u{65e5}" }));
+    }
 }

@@ -16,7 +16,7 @@ use super::request::Request;
 use super::slot::SLOTS;
 use super::{lock, reply};
 use crate::os::clock::BootInstant;
-use crate::store::net::hosts::share_of_time;
+use crate::store::net::socket::share_of_time;
 
 /// The maximum number of redirections of a request. More of them mean that the nodes do not agree yet.
 const MAX_REDIRECTS: usize = 8;

@@ -69,15 +69,6 @@ impl ClassifyError for ServerError {
         }
     }
 
-    fn without_password(address: &Address, message: &str) -> String {
-        address.without_password(message)
-    }
-
-    /// Changes nothing: [`Self::meaning`] needs the original code and text, and removes the password afterwards.
-    fn reworded(self, _: &dyn Fn(String) -> String) -> Self {
-        self
-    }
-
     fn is_definite(&self) -> bool {
         matches!(self, Self::Refused(_) | Self::NoServer(_) | Self::OtherNodeList(_))
     }

@@ -2,5 +2,4 @@
 
 pub(super) mod fresh_credentials;
 pub(super) mod open;
-pub(super) mod scheme;
 pub(super) mod url;

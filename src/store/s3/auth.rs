@@ -45,7 +45,7 @@ pub(super) struct Found {
 
 #[derive(Default)]
 struct FetchState {
-    /// See [`Address::creds`](super::url::Address::creds).
+    /// See [`Address::creds`](super::address::Address::creds).
     file: Option<String>,
     found: Option<Found>,
     /// The error of the last fetch.

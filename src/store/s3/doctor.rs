@@ -1,12 +1,16 @@
-//! Checks a server for `dlock doctor`: its conditions, also in a race, and its encryption.
+//! Checks a server for `dlock doctor`, and writes the policy of IAM that a user of dlock needs.
 
 use std::time::Duration;
 use std::{io, thread};
 
+use serde_json::{Value, json};
+
 use super::S3Backend;
+use super::address::Address;
 use super::conditions::WriteTrial;
 use super::error::RequestError;
 use super::request::Condition;
+use super::server::Partition;
 use crate::codes::FindingId;
 use crate::os::clock::{self, BootInstant};
 use crate::os::signal;
@@ -149,4 +153,31 @@ fn in_parallel<T: Send>(
             Ok(threads.into_iter().filter_map(|thread| thread.join().ok()).collect())
         })
     })
+}
+
+/// Returns the policy. Without the right to list the whole bucket, AWS does not tell that an object is missing.
+pub(super) fn policy(address: &Address) -> String {
+    let Address { bucket, path, server, kms_key, .. } = address;
+    let partition = Partition::of(&server.region).name;
+    let bucket = format!("arn:{partition}:s3:::{bucket}");
+    let mut statements = vec![
+        json!({ "Effect": "Allow", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": format!("{bucket}/{path}/*") }),
+        json!({ "Effect": "Allow", "Action": ["s3:ListBucket"], "Resource": bucket }),
+    ];
+    statements.extend(kms_key.as_ref().map(|key| use_of_key(key, &format!("arn:{partition}:kms:{}:*", server.region))));
+    format!("{:#}\n", json!({ "Version": "2012-10-17", "Statement": statements }))
+}
+
+/// Returns the statement for a key of KMS. `account` is the start of its ARN, unless it is one.
+fn use_of_key(key: &str, account: &str) -> Value {
+    let (account, name) = key.rsplit_once(':').unwrap_or((account, key));
+    let mut statement = json!({ "Effect": "Allow", "Action": ["kms:GenerateDataKey", "kms:Decrypt"] });
+    if name.starts_with("alias/") {
+        // The ARN of an alias does not stand for its key in a policy.
+        statement["Resource"] = format!("{account}:key/*").into();
+        statement["Condition"] = json!({ "ForAnyValue:StringEquals": { "kms:ResourceAliases": name } });
+    } else {
+        statement["Resource"] = format!("{account}:key/{}", name.trim_start_matches("key/")).into();
+    }
+    statement
 }

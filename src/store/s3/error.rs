@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::url::Address;
+use super::address::Address;
 use super::xml;
 use crate::os::clock::wall_clock;
 use crate::store::ErrorKind;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::http::Response;
-use crate::store::net::start_as_text;
-use crate::store::net::tls;
+use crate::store::net::{start_as_text, tls};
 
 pub(super) type RequestError = error::RequestError<Reported>;
 

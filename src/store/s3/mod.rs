@@ -5,24 +5,20 @@
 //! | `keys/KEY.json` | the record; see [`transact`] |
 //! | `checks/…` | when the server was last found to obey conditions; see [`conditions`] |
 //!
-//! The time comes from the `Date` of the server's answers; see [`time`]. Only `dlock prune` deletes objects; see [`deletion`].
+//! The time comes from the `Date` of the server's answers. Only `dlock prune` deletes objects.
 
+mod address;
 mod auth;
 mod conditions;
-mod deletion;
 mod doctor;
 mod error;
 mod ini;
-mod policy;
 mod profile;
 mod request;
 mod runtime;
 mod server;
 mod source;
-mod time;
 mod transact;
-mod url;
-mod wait;
 mod xml;
 
 use std::collections::BTreeMap;
@@ -30,11 +26,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
+pub use self::address::Address as S3Address;
 use self::auth::Credentials;
 use self::conditions::WriteTrial;
 use self::error::{Reported, RequestError};
 use self::transact::{KEYS, Version};
-pub use self::url::Address as S3Address;
 use crate::codes::log_warn;
 use crate::model::{Key, Timestamp};
 use crate::store::diagnosis::Diagnosis;
@@ -121,11 +117,11 @@ impl Backend for S3Backend {
     fn list_page(&self, cx: Cx, _: Scope, from: Option<&str>) -> Result<Page, RequestError> {
         let mut etags = BTreeMap::new();
         let next = self.extend_list(cx, &mut etags, KEYS, from)?;
-        Ok(Page::new(etags.keys().filter_map(|name| url::key_of(name)).collect(), next))
+        Ok(Page::new(etags.keys().filter_map(|name| address::key_of(name)).collect(), next))
     }
 
     fn verify_deletion(&self, timeout: Duration) -> Result<(), StoreError> {
-        deletion::verify(self, timeout)
+        conditions::verify_deletion(self, timeout)
     }
 
     fn ask_clock(&self, cx: Cx) -> Result<Timestamp, RequestError> {
@@ -151,7 +147,7 @@ impl Backend for S3Backend {
     }
 
     fn set_up_script(&self) -> Option<String> {
-        Some(policy::of(&self.address))
+        Some(doctor::policy(&self.address))
     }
 }
 
@@ -160,6 +156,6 @@ impl ListVersions for S3Backend {
     type Tag = String;
 
     fn list_versions(&self, _: &BTreeMap<Key, String>) -> Result<BTreeMap<Key, String>, RequestError> {
-        Ok(self.list(KEYS)?.into_iter().filter_map(|(name, etag)| Some((url::key_of(&name)?, etag))).collect())
+        Ok(self.list(KEYS)?.into_iter().filter_map(|(name, etag)| Some((address::key_of(&name)?, etag))).collect())
     }
 }

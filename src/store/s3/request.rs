@@ -1,4 +1,6 @@
 //! Signs and sends the requests that dlock needs: it reads, writes, deletes and lists objects.
+//!
+//! The server's time comes from its answers. Only the `Date` of a success counts: AWS dates its errors up to two seconds earlier.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -11,18 +13,20 @@ use reqsign_aws_v4::{Credential, RequestSigner};
 use reqsign_core::SignRequest as _;
 use ring::digest::{SHA256, digest};
 
-use super::S3Backend;
+use super::address::PLAIN;
 use super::auth::{Found, are_equal};
 use super::error::{Reported, RequestError};
 use super::runtime::block_on;
-use super::url::PLAIN;
-use super::xml;
+use super::{S3Backend, xml};
 use crate::model::{Timestamp, hex};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::engine::{Backend as _, CoarseTime, Server as _};
 use crate::store::net::http::{Connection, Method, Request, Response};
 use crate::store::net::start_as_text;
+
+/// The object whose answers tell the time to a user who may not list a new store.
+const CLOCK: &str = "checks/clock.json";
 
 /// The contents of an object, and their version.
 pub(super) struct Object {
@@ -176,7 +180,7 @@ impl S3Backend {
     }
 
     /// Reads one page of the list of a folder. `parameters` has a `&` after each one.
-    pub(super) fn request_list(
+    fn request_list(
         &self,
         connection: &mut Connection,
         folder: &str,
@@ -236,6 +240,40 @@ impl S3Backend {
             return send(&second);
         }
         self.credentials.why_no_others().map_or(Ok(response), |why| Err(RequestError::Server(why).unchanged()))
+    }
+
+    /// Returns the time of an answer. Unless that is a success, it is only good enough for ages and waits.
+    fn time_of(&self, response: &Response) -> Result<CoarseTime, RequestError> {
+        let time =
+            response.date().ok_or_else(|| RequestError::Config("its answers have no valid header 'Date'".into()))?;
+        Ok(match self.client.clock.estimate() {
+            Some((_, known)) if response.status != 200 => CoarseTime { shown: time.shown.max(known), ..time },
+            _ => time,
+        })
+    }
+
+    /// Sends a request that succeeds. Returns the object with the last check of the conditions, and the server's time.
+    pub(super) fn ask_time(
+        &self,
+        connection: &mut Connection,
+        until: BootInstant,
+    ) -> Result<(Option<Object>, CoarseTime), RequestError> {
+        if !self.is_unchecked.load(Ordering::Relaxed)
+            && let found @ (Some(_), _) = self.get(connection, &self.check_object(), until)?
+        {
+            return Ok(found);
+        }
+        match self.request_list(connection, "checks", "max-keys=1&", until) {
+            Ok(page) => return Ok((None, self.time_of(&page)?)),
+            // Other servers than AWS grant locks without the right to list.
+            Err(RequestError::Server(Reported::Status { status: 403, .. })) => {}
+            Err(failure) => return Err(failure),
+        }
+        self.put(connection, CLOCK, b"{}", Condition::Missing, until)?;
+        match self.get(connection, CLOCK, until)? {
+            (Some(_), time) => Ok((None, time)),
+            (None, _) => Err(RequestError::Protocol),
+        }
     }
 }
 

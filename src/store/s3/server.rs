@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::address::is_name;
 use super::profile::{Files, Setting};
-use super::url::is_name;
 use crate::store::net::http::{self, Uri};
 use crate::store::net::socket::Endpoint;
 

@@ -1,4 +1,4 @@
-//! Reads the object of a key, and replaces it on the condition that its `ETag` is unchanged.
+//! Reads the object of a key, replaces it on the condition that its `ETag` is unchanged, and polls it during a wait.
 
 use std::time::Duration;
 
@@ -6,16 +6,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::S3Backend;
+use super::address::object_of;
 use super::conditions::Checked;
 use super::error::{Reported, RequestError};
 use super::request::{Condition, Stamp};
-use super::url::object_of;
 use crate::model::{Key, Record, RecordError, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
 use crate::store::api::error::no_record;
 use crate::store::engine::{
-    Backoff, Call, Overflow, Read, RecentWrites, Server, Snapshot, Swapped, Transactions, Write,
+    Backoff, Call, Overflow, Polling, Read, RecentWrites, Server, Sleep, Snapshot, Swapped, Transactions, Wait, Waits,
+    Woken, Write,
 };
 use crate::store::net::http::Connection;
 use crate::store::net::socket::Endpoint;
@@ -132,7 +133,7 @@ impl Server for S3Backend {
 
 impl S3Backend {
     /// Reads a record. The server does not send it if it is still that of the `last` snapshot.
-    pub(super) fn read_again(
+    fn read_again(
         &self,
         connection: &mut Connection,
         key: &Key,
@@ -155,7 +156,7 @@ impl S3Backend {
     }
 
     /// Writes a record on the condition that its object has the `ETag` in `version`. Returns `None` if it has not.
-    pub(super) fn put_record(
+    fn put_record(
         &self,
         connection: &mut Connection,
         record: &Record,
@@ -181,4 +182,32 @@ impl Transactions for S3Backend {
 
 impl Overflow for S3Backend {
     type Queued = ();
+}
+
+impl Waits for S3Backend {
+    type Waiting = Polling<Version>;
+
+    fn read_waiting(&self, connection: &mut Connection, wait: &Wait<'_>, state: &mut Polling<Version>) -> Read<Self> {
+        let sent = BootInstant::now();
+        let read = self.read_again(connection, wait.key, state.last.as_ref(), wait.deadline())?;
+        if let Some(read) = &read
+            && let Some(deleted) = state.note(read, sent)
+        {
+            let (mut version, until) = (deleted.version.clone(), wait.deadline());
+            version.etag = None;
+            version.writes.add()?;
+            // Another client may have been faster. The caller's next request shows what happened.
+            deleted.restore(read.now, until, |record| self.put_record(connection, record, &version, until).is_ok());
+        }
+        Ok(read)
+    }
+
+    fn sleep(
+        &self,
+        _: &mut Connection,
+        sleep: &Sleep<'_, Version>,
+        state: &mut Polling<Version>,
+    ) -> Result<Woken, RequestError> {
+        Ok(state.sleep(sleep))
+    }
 }

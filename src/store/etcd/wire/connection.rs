@@ -291,7 +291,7 @@ fn date_deadline(until: BootInstant) -> BootInstant {
 
 impl Connection {
     /// Logs in, unless a connection to another member has done so. Returns the token, if the URL has credentials.
-    pub(in crate::store) fn log_in_once(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
+    fn log_in_once(&mut self, until: BootInstant) -> Result<Option<String>, RequestError> {
         match self.login().trusted_token() {
             None => self.log_in(until),
             token => Ok(token),
@@ -299,11 +299,7 @@ impl Connection {
     }
 
     /// Returns a new token in place of one that the cluster rejected. Returns `None` if the URL has no credentials.
-    pub(in crate::store) fn renew_token(
-        &mut self,
-        rejected: Option<&str>,
-        until: BootInstant,
-    ) -> Result<Option<String>, RequestError> {
+    fn renew_token(&mut self, rejected: Option<&str>, until: BootInstant) -> Result<Option<String>, RequestError> {
         match self.login().token() {
             // Another thread has logged in meanwhile.
             Some(token) if Some(&*token) != rejected => Ok(Some(token)),

@@ -2,8 +2,5 @@
 
 pub(super) mod auth;
 pub(super) mod connection;
-pub(super) mod login_method;
-pub(super) mod packet;
 pub(super) mod security;
 pub(super) mod session;
-pub(super) mod ssl_mode;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 
-use super::ssl_mode::SslMode;
 use crate::store::mysql::drivers::Parameters;
 use crate::store::mysql::option_file::{FOLLOWED, Options};
 use crate::store::net::drivers::spelling;
@@ -22,6 +21,10 @@ const REFUSED: [&str; 7] =
 
 /// The options whose files serve to check a certificate.
 const CHECKING: [&str; 4] = ["ssl-ca", "ssl-capath", "ssl-crl", "ssl-crlpath"];
+
+const MODES: &str = "must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY";
+
+const VERSIONS: &str = "must include TLSv1.2 or TLSv1.3";
 
 /// The files and the versions for TLS.
 #[derive(Clone, PartialEq, Eq)]
@@ -153,8 +156,6 @@ fn refuse_other_demands(options: &Options) -> Result<(), String> {
     Err(if REFUSED.contains(&name) { message } else { message.replace(&format!("'{name}'"), "the option") })
 }
 
-const MODES: &str = "must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY";
-
 /// Parses `ssl-mode`, also with the words of MariaDB Connector/J and of libpq.
 fn parse_mode(text: &str) -> Option<SslMode> {
     Some(match &*spelling(text) {
@@ -167,11 +168,22 @@ fn parse_mode(text: &str) -> Option<SslMode> {
     })
 }
 
-const VERSIONS: &str = "must include TLSv1.2 or TLSv1.3";
-
 /// Returns those versions in a list that dlock has, or `None` if there is none.
 fn parse_versions(list: &str) -> Option<Vec<&'static SupportedProtocolVersion>> {
     let is_listed = |name: &str| list.split(',').any(|listed| listed.trim().eq_ignore_ascii_case(name));
     let listed = [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)].into_iter().filter(|(name, _)| is_listed(name));
     Some(listed.map(|(_, version)| version).collect::<Vec<_>>()).filter(|versions| !versions.is_empty())
+}
+
+/// How TLS is used (`ssl-mode`), from the weakest mode to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::store) enum SslMode {
+    Disabled,
+    /// With TLS if the server has it.
+    Preferred,
+    Required,
+    /// The certificate must be from a trusted authority.
+    VerifyCa,
+    /// It must also name the host.
+    VerifyIdentity,
 }

@@ -12,8 +12,7 @@ use crate::os::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
 use crate::store::nats::error::{RequestError, ServerError};
 use crate::store::net::credentials;
-use crate::store::net::hosts::share_of_time;
-use crate::store::net::socket::Endpoint;
+use crate::store::net::socket::{Endpoint, share_of_time};
 use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
 

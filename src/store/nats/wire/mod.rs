@@ -3,4 +3,3 @@
 mod auth;
 pub(super) mod connection;
 pub(super) mod nkey;
-pub(super) mod server_info;

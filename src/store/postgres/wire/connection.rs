@@ -32,7 +32,7 @@ const MAX_NOTIFICATION: usize = 8192;
 const MAX_NOTIFICATIONS: usize = 10_000;
 
 /// The time limit for the last message on a connection. Only a full socket takes any time.
-pub(in crate::store) const LAST_WORDS: Duration = Duration::from_millis(50);
+const LAST_WORDS: Duration = Duration::from_millis(50);
 
 /// The highest process id of Linux. A pooler reports a random number of 31 or 32 bits instead.
 const MAX_PROCESS_ID: i32 = 1 << 22;

@@ -7,4 +7,3 @@ pub(super) mod hosts;
 pub(super) mod libpq;
 mod scram;
 pub(super) mod security;
-pub(super) mod tls;

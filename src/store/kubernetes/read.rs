@@ -1,10 +1,10 @@
-//! Reads many records with few requests. A list has the Leases themselves.
+//! Reads records: one by its name, and many with few requests. A list has the Leases themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::KubernetesBackend;
 use super::api::{Connection, encoded};
-use super::error::RequestError;
+use super::error::{RequestError, ServerError};
 use super::lease::Lease;
 use super::transact::participants;
 use crate::codes::log_warn_if_new;
@@ -24,6 +24,41 @@ struct Leases {
 }
 
 impl KubernetesBackend {
+    /// Reads the Lease with this name, and the server's time.
+    pub(super) fn get(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        until: BootInstant,
+    ) -> Result<(Lease, CoarseTime), RequestError> {
+        let answer = self.api.send(connection, "get", &self.api.leases(&format!("/{name}")), &[], until)?;
+        if answer.is_missing_lease() {
+            return Ok((Lease::default(), answer.time()?));
+        }
+        let answer = answer.of_kind("Lease")?;
+        let time = answer.time()?;
+        let lease = Lease(answer.body);
+        // An update without a version would have no condition.
+        if lease.name() == Some(name) && lease.version().is_some() {
+            Ok((lease, time))
+        } else {
+            Err(RequestError::Protocol)
+        }
+    }
+
+    /// Reads a record that the caller will not change. That also works while the server takes no writes, and so no dry run.
+    pub(super) fn look(&self, connection: &mut Connection, key: &Key, until: BootInstant) -> Read<Self> {
+        let (lease, time) = self.get(connection, &self.api.address.lease_name(key), until)?;
+        match self.check_doubtful_date(connection, time, &lease, until) {
+            Ok(()) | Err(RequestError::Server(ServerError::Status { .. })) => self.snapshot(key, lease, time),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(super) fn snapshot(&self, key: &Key, lease: Lease, time: CoarseTime) -> Read<Self> {
+        Ok(Some(self.client.clock.snapshot(key, lease.record(key)?, time, lease)))
+    }
+
     /// Returns a page of the keys with their records.
     pub(super) fn list_records(
         &self,

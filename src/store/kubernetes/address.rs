@@ -7,11 +7,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::kubeconfig::Cluster;
-use super::source::{Namespace, Source};
+use super::kubeconfig::{Cluster, Namespace, Source};
 use crate::model::Key;
 use crate::store::net::inherited;
-use crate::store::net::location::Location;
+use crate::store::net::url::Location;
 
 const FORM: &str = "kubernetes://NAMESPACE";
 

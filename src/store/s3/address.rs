@@ -9,8 +9,7 @@ use super::profile::Files;
 use super::server::{Named, Server, Settings};
 use crate::model::Key;
 use crate::store::net::inherited;
-use crate::store::net::location::{Location, Value};
-use crate::store::net::url::{parameter, written};
+use crate::store::net::url::{Location, Value, parameter, written};
 
 /// The parameters that a URL can have.
 const PARAMETERS: [&str; 6] = ["endpoint", "region", "ca", "creds", "sse", "kms_key"];
