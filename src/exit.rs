@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use crate::codes::MessageCode;
 use crate::events::event_loop::EventLoop;
-use crate::os::signal::PendingSignal;
+use crate::os::handlers::PendingSignal;
 use crate::os::sys;
 
 /// The exit codes of dlock itself.

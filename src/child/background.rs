@@ -13,12 +13,11 @@ use nix::unistd::Pid;
 
 use super::group_signals::COPIED;
 use super::process_tree::Descendants;
-use crate::events::event::Status;
 use crate::os::clock::BootInstant;
 use crate::os::enclosing_runs::Awaited;
 use crate::os::process::Process;
 use crate::os::run_output::RunOutput;
-use crate::os::sys::WaitStatus;
+use crate::os::sys::{Status, WaitStatus};
 
 /// How long the run waits before it names the process.
 const SILENCE: Duration = Duration::from_secs(2);

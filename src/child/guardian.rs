@@ -27,13 +27,13 @@ use super::process_tree::{self, Descendants};
 use super::relay::{Delivery, Relay};
 use super::supervise::Policy;
 use crate::codes::{log_error, log_warn};
-use crate::events::event::{ChildEvent, Status, SyscallError};
+use crate::events::event::{ChildEvent, SyscallError};
 use crate::os::channel::{await_close, is_ready, is_unheard, receive, send};
 use crate::os::clock::{self, BootInstant};
 use crate::os::enclosing_runs::Awaited;
 use crate::os::process::{self, GUARDIAN_NAME};
 use crate::os::run_output;
-use crate::os::sys::{self, SignalState, WaitStatus};
+use crate::os::sys::{self, SignalState, Status, WaitStatus};
 use crate::os::timer::{TICK, Timer};
 
 /// The state of the guardian.
@@ -315,7 +315,7 @@ impl GuardianLoop<'_> {
     fn has_children(&mut self) -> bool {
         // Each run asks this, and mostly the witness is alone.
         let is_single = |children: String| children.split_ascii_whitespace().count() == 1;
-        if self.relay.copies.witness.is_some() && process::read_proc("thread-self/children").is_some_and(is_single) {
+        if self.relay.copies.witness.is_some() && sys::read_proc("thread-self/children").is_some_and(is_single) {
             return false;
         }
         let Ok(children) = self.descendants().children() else {

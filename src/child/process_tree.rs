@@ -12,11 +12,11 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::{Pid, getsid};
 
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
-use crate::events::event::{Status, SyscallError};
+use crate::events::event::SyscallError;
 use crate::os::clock::BootInstant;
-use crate::os::process::{self, Process, Stat, read_proc};
+use crate::os::process::{self, Process, Stat};
 use crate::os::run_output::RunOutput;
-use crate::os::sys::{self, WaitStatus};
+use crate::os::sys::{self, Status, WaitStatus, read_proc};
 use crate::os::timer::TICK;
 
 /// The status of a child that [`kill_all`] has killed.

@@ -9,9 +9,9 @@ use nix::unistd::{Pid, getpgid, getpgrp};
 
 use super::group_signals::{COPIED, GroupSignals};
 use super::process_tree::send;
-use crate::events::event::Status;
 use crate::os::clock::BootInstant;
 use crate::os::process::Process;
+use crate::os::sys::Status;
 
 /// The longest time between two signals that one sender has sent for the same request, or between their effects.
 pub(crate) const SAME_SENDER: Duration = Duration::from_millis(100);

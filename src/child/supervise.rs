@@ -7,10 +7,11 @@ use std::time::Duration;
 use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT, SIGTERM};
 
 use super::relay::SAME_SENDER;
-use crate::events::event::{ChildEvent, Event, NOT_IN_TIME, Status};
+use crate::events::event::{ChildEvent, Event, NOT_IN_TIME};
 use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
 use crate::os::clock::{BootInstant, Deadline};
 use crate::os::enclosing_runs::Awaited;
+use crate::os::sys::Status;
 
 /// How long the guardian may take to report a stop after the command's own time to end.
 ///
@@ -308,9 +309,10 @@ impl RunState {
 #[cfg(test)]
 mod tests {
     use super::{Action, Awaited, Policy, RunState, StopReason};
-    use crate::events::event::{ChildEvent, Event, Status};
+    use crate::events::event::{ChildEvent, Event};
     use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
     use crate::os::clock::{BootInstant, Deadline};
+    use crate::os::sys::Status;
     use nix::sys::signal::Signal::{SIGINT, SIGTERM, SIGWINCH};
     use std::sync::LazyLock;
     use std::time::Duration;

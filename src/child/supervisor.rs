@@ -14,11 +14,12 @@ use super::launch::{release_stdin, release_stdout};
 use super::message::{GuardianMessage, Work};
 use super::process_tree::{warn_of_kill, warn_of_protected};
 use super::supervise::{Action, RunState, StopReason};
-use crate::events::event::{Event, Status};
+use crate::events::event::Event;
 use crate::events::event_loop::EventLoop;
 use crate::events::joint_deadline::JointDeadline;
 use crate::os::channel;
 use crate::os::clock::BootInstant;
+use crate::os::sys::Status;
 
 /// The supervision of a command, which the caller may interrupt.
 pub(crate) struct Supervisor<'a> {

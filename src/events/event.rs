@@ -5,9 +5,9 @@ use std::{fmt, io};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::events::joint_deadline::LeaseNumber;
+use super::joint_deadline::LeaseNumber;
 use crate::os::clock::Deadline;
-use crate::os::sys;
+use crate::os::sys::{self, Status};
 
 /// An event of a run.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,15 +47,6 @@ pub enum ChildEvent {
     Gone,
     /// The guardian has ended.
     Orphaned,
-}
-
-/// How a command ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Status {
-    /// It exited with this code.
-    Exited(i32),
-    /// It was killed by the signal with this number.
-    Killed(i32),
 }
 
 /// A failed system call that dlock needs to guard a command: the step, and the cause.

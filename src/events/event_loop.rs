@@ -1,20 +1,19 @@
 //! Waits for all events of a run in a single `poll`: signals, news from other threads, file descriptors and the time.
 
-use std::fmt;
-use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread;
+use std::{fmt, io, thread};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use nix::sys::signal::Signal::SIGINT;
 
+use super::event::{Event, SyscallError};
 use crate::codes::log_warn;
-use crate::events::event::{Event, SyscallError};
 use crate::os::clock::BootInstant;
-use crate::os::signal::{self, PendingSignal, SignalReader};
+use crate::os::handlers::{self, PendingSignal, SignalReader};
 use crate::os::timer::{TICK, Timer};
 
 /// Sends events from other threads to an [`EventLoop`].
@@ -77,7 +76,8 @@ impl EventLoop {
     /// # Errors
     /// If a signal handler cannot be installed.
     pub fn listen_to_signals(&mut self) -> io::Result<PendingSignal> {
-        let (pending, reader) = signal::listen(Some(&self.sender))?;
+        let sender = self.sender.clone();
+        let (pending, reader) = handlers::listen(Some(Box::new(move || sender.send(Event::Signal(SIGINT)))))?;
         self.signals = Some(reader);
         Ok(pending)
     }
@@ -87,7 +87,7 @@ impl EventLoop {
     /// # Errors
     /// If a signal handler cannot be installed.
     pub fn listen_to_signals_without_thread(&mut self) -> io::Result<PendingSignal> {
-        let (pending, reader) = signal::listen(None)?;
+        let (pending, reader) = handlers::listen(None)?;
         self.signals = Some(reader);
         Ok(pending)
     }

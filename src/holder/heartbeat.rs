@@ -6,15 +6,16 @@ use std::time::Duration;
 use std::{io, mem, thread};
 
 use super::renewals::{Loss, Renewals};
-use super::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff, host_time};
+use super::retry::backoff;
 use crate::codes::{log_info, log_warn};
 use crate::events::event::Event;
 use crate::events::event_loop::EventSender;
 use crate::events::joint_deadline::LeaseNumber;
-use crate::model::{Key, LeaseId, LevelId, LevelState, Mark, OwnerInfo, Timestamp, next_span};
-use crate::os::clock::{BootInstant, Deadline};
+use crate::model::{HostTime, Key, LeaseId, LevelId, LevelState, Mark, OwnerInfo, Timestamp, next_span};
+use crate::os::clock::{self, BootInstant, Deadline};
 use crate::os::mutex::lock;
 use crate::os::sys;
+use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
 use crate::store::{Cx, Edit, Store, WaitFor};
 
 /// The delay before dlock watches the store for an unlock. Shorter commands do not need that connection.
@@ -228,4 +229,9 @@ impl Heartbeat {
         let by = record.and_then(|record| record.unlocked_by(self.lease).map(describe));
         self.events.send(Event::Revoked(self.number, by));
     }
+}
+
+/// Returns the time by the clock of this host.
+pub(crate) fn host_time() -> HostTime {
+    HostTime::default().after(clock::wall_clock())
 }

@@ -1,36 +1,13 @@
 //! Releases a level, and decides from all answers whether that has succeeded.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::limits::RequestLimits;
-use super::request::{Reply, Request};
-use super::{REQUEST_TIMEOUT, retry_on};
+use super::request::{RepeatedRequest, Reply};
 use crate::model::{CommandExit, Key, LevelId, Released};
 use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
 use crate::store::{Cx, ErrorKind, Store, StoreError};
-
-/// Releases a level of a lease, which may have been acquired by another process.
-///
-/// # Errors
-/// [`StoreError`] if that fails for `timeout`.
-pub fn release(
-    store: &dyn Store,
-    key: &Key,
-    level: LevelId,
-    ending: Option<&CommandExit>,
-    timeout: Duration,
-) -> Result<Released, StoreError> {
-    let mut earlier: Option<StoreError> = None;
-    let answer = retry_on(store, timeout, || {
-        store.release(Cx::within(timeout.min(REQUEST_TIMEOUT)), key, level, ending).inspect_err(|error| {
-            let maybe_done = error.maybe_done || earlier.as_ref().is_some_and(|earlier| earlier.maybe_done);
-            earlier = Some(StoreError { maybe_done, ..error.clone() });
-        })
-    })?;
-    Answers { last: answer, earlier }.conclude(store, key, level, ending)
-}
 
 /// Releases a level by the rule for the requests of a holder.
 pub(crate) fn release_until(
@@ -44,12 +21,12 @@ pub(crate) fn release_until(
     let deadline = &|| BootInstant::now().after(forced_exit::time_left());
     let (own_key, exit) = (key.clone(), ending.cloned());
     let try_once = move |store: &dyn Store, cx: Cx| store.release(cx, &own_key, level, exit.as_ref());
-    let request = Request { store, limits, deadline, renews: None };
+    let request = RepeatedRequest { store, limits, deadline, renews: None };
     let Reply { answer, earlier, is_late, .. } = request.send(try_once.clone())?;
     let mut answers = Answers { last: answer, earlier };
     // A former master may have answered. A success can be repeated, so send it to the present one.
     if is_late && ending.is_some_and(CommandExit::must_be_recorded) {
-        let repetition = Request { limits: limits.of_repetition(), ..request };
+        let repetition = RepeatedRequest { limits: limits.of_repetition(), ..request };
         if let Ok(again) = repetition.send(try_once) {
             answers.add_repetition(again.answer, &**store);
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::limits::RequestLimits;
-use super::request::{Reply, Request};
+use super::request::{RepeatedRequest, Reply};
 use crate::events::event::NOT_IN_TIME;
 use crate::model::{Key, LevelId, Renewed};
 use crate::os::clock::{self, BootInstant, Deadline, jitter};
@@ -112,7 +112,7 @@ impl Renewals {
         let (own_key, ttl) = (key.clone(), self.ttl);
         let try_once = move |store: &dyn Store, cx: Cx| store.renew(cx, &own_key, level, ttl);
         let limits = RequestLimits::of_renewal(ttl, self.answered_after, self.usual_latency);
-        match (Request { store, limits, deadline, renews: Some(key) }).send(try_once) {
+        match (RepeatedRequest { store, limits, deadline, renews: Some(key) }).send(try_once) {
             Ok(Reply { answer: Renewal { result: Renewed::Until(_), counts_from }, sent, .. }) => {
                 let now = BootInstant::now();
                 self.usual_latency = now.since(sent.min(counts_from)).min(self.latency());

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::gave_up_on;
 use super::limits::{RequestLimits, release_time};
+use super::retry::gave_up_on;
 use super::tries::{MIN_TIMEOUT, Role, Step, Tries};
 use crate::codes::log_info;
 use crate::model::Key;
@@ -13,7 +13,7 @@ use crate::os::tasks::Tasks;
 use crate::store::{Cx, ErrorKind, Hedges, Store, StoreError};
 
 /// A request that may be repeated.
-pub(super) struct Request<'a> {
+pub(super) struct RepeatedRequest<'a> {
     pub(super) store: &'a Arc<dyn Store>,
     pub(super) limits: RequestLimits,
     /// Returns when the request has to end, even if its limits leave more time.
@@ -32,7 +32,7 @@ pub(crate) fn send_briefly<T: Send + 'static>(
 ) -> Result<T, StoreError> {
     let limits = RequestLimits::brief(ttl, timeout.max(release_time(ttl)), timeout);
     let deadline = &|| BootInstant::since_boot(Duration::MAX);
-    let reply = Request { store, limits, deadline, renews: None }.send(try_once);
+    let reply = RepeatedRequest { store, limits, deadline, renews: None }.send(try_once);
     reply.map(|reply| reply.answer).map_err(|error| gave_up_on(error, timeout))
 }
 
@@ -63,7 +63,7 @@ struct Errors {
     maybe_done: bool,
 }
 
-impl Request<'_> {
+impl RepeatedRequest<'_> {
     /// Sends tries until one is answered or the time is over.
     pub(super) fn send<T: Send + 'static>(
         &self,

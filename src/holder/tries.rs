@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use super::limits::RequestLimits;
-use super::{MAX_BACKOFF, backoff_after_refusals};
+use super::retry::backoff_after_refusals;
 use crate::os::clock::BootInstant;
 use crate::store::ErrorKind;
-use crate::store::retry::backoff_time;
+use crate::store::retry::{MAX_BACKOFF, backoff_time};
 
 /// The least time for which a try is repeated.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_millis(50);
@@ -201,8 +201,8 @@ impl Tries {
             return early_hedge;
         }
         // The try before the last hedge takes the rest, rather than leaving a short time to yet another one.
-        let (patience, short) = if is_hedge { (slow, slow / 2) } else { (overdue, failover_window) };
-        let overdue = if until_last < patience + short { until_last } else { patience };
+        let (usual, short) = if is_hedge { (slow, slow / 2) } else { (overdue, failover_window) };
+        let overdue = if until_last < usual + short { until_last } else { usual };
         overdue.max(latency.min(left.saturating_sub(failover_window / 8)))
     }
 }

@@ -16,11 +16,11 @@ use nix::sys::signal::Signal::{SIGCONT, SIGKILL, SIGTSTP, SIGWINCH};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, close, dup2_stderr, dup2_stdin, dup2_stdout, getppid, setsid};
 
-use crate::events::event::{Event, Status};
+use crate::events::event::Event;
 use crate::events::event_loop::{EventLoop, Woken};
 use crate::exit::ExitStatus;
 use crate::os::process::open_descriptors;
-use crate::os::sys::{self, SignalState, WaitStatus};
+use crate::os::sys::{self, SignalState, Status, WaitStatus};
 
 /// The result of a fork, in each of the two processes.
 pub(crate) enum Forked<T> {

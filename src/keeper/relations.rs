@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::Signal::{self, SIGCHLD, SIGINT, SIGQUIT};
 
 use super::watched::WatchedProcess;
-use crate::os::process::{Process, Stat, read_proc};
+use crate::os::process::{Process, Stat};
+use crate::os::sys::read_proc;
 
 /// The shells that run one command after the other, and sleep in wait(2) or sigsuspend(2) meanwhile.
 const SHELLS: [&str; 9] = ["ash", "bash", "busybox", "dash", "ksh", "ksh93", "mksh", "sh", "zsh"];

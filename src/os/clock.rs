@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
 
-use super::process::read_proc;
+use super::sys::read_proc;
 use super::time_source::since_boot;
 pub(crate) use super::time_source::{fill_random, sleep};
 

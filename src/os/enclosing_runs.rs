@@ -3,8 +3,9 @@
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getsid};
 
-use super::process::{GUARDIAN_NAME, Process, ProcessIdentity, Stat, lineage, read_proc};
+use super::process::{GUARDIAN_NAME, Process, ProcessIdentity, Stat, lineage};
 use super::run_output::RunOutput;
+use super::sys::read_proc;
 
 /// What has to end before a run releases its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

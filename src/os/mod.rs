@@ -5,6 +5,7 @@ pub(crate) mod channel;
 pub mod clock;
 pub(crate) mod enclosing_runs;
 pub(crate) mod forced_exit;
+pub(crate) mod handlers;
 pub(crate) mod mutex;
 pub mod process;
 pub(crate) mod progress;

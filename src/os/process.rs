@@ -1,19 +1,17 @@
 //! Tells a process apart from all others, also from a later one with the same id.
 
-use std::fmt;
-use std::fs::{self, File};
-use std::io::Read;
 use std::os::fd::RawFd;
 use std::str::FromStr;
 use std::sync::{LazyLock, Mutex};
+use std::{fmt, fs};
 
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, gethostname};
 
+use super::clock::{self, BootInstant};
 use super::mutex::lock;
-use crate::os::clock::{self, BootInstant};
-use crate::os::sys;
+use super::sys::{self, read_proc};
 
 /// The name that the guardian gives itself, which its descendants see in `/proc`.
 pub const GUARDIAN_NAME: &std::ffi::CStr = c"lock-guardian";
@@ -86,16 +84,6 @@ impl Process {
     pub(crate) fn may_be_younger(self, moment: BootInstant) -> bool {
         self.start().is_some_and(|start| may_have_started_after(start, moment))
     }
-}
-
-/// Returns the text of a file below `/proc`, or `None` if it cannot be read.
-///
-/// Bytes that are not UTF-8 are replaced. The kernel cuts the name of a process after 15 bytes, even within a character.
-pub(crate) fn read_proc(path: &str) -> Option<String> {
-    // These files report a size of 0. Without room, the standard library would read them in many small steps.
-    let mut bytes = Vec::with_capacity(512);
-    File::open(format!("/proc/{path}")).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 /// Returns the message for a system without `/proc`, or `None` if it has one.

@@ -13,8 +13,8 @@ use nix::libc::{S_IFIFO, S_IFMT, S_IFSOCK, S_IWUSR, STDERR_FILENO, STDIN_FILENO,
 use nix::sys::stat::{Mode, fstat};
 use nix::unistd::dup2_stdout;
 
-use super::process::{Process, read_proc};
-use super::sys;
+use super::process::Process;
+use super::sys::{self, read_proc};
 
 /// How often the descriptors of a running process are read. A shell moves them for each redirection, so one pass can miss them.
 const MAX_PASSES: usize = 24;

@@ -2,7 +2,8 @@
 #![expect(unsafe_code, reason = "system calls without a safe function are here; each block says why it is sound")]
 
 use std::ffi::{CStr, OsStr, OsString};
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
@@ -17,8 +18,7 @@ use nix::sys::prctl;
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, pthread_sigmask};
 use nix::sys::wait::WaitPidFlag;
 use nix::unistd::{ForkResult, Pid, getppid};
-
-use crate::events::event::Status;
+use serde::{Deserialize, Serialize};
 
 /// Signals that report a failed write: to a closed pipe, or beyond the maximum size of a file.
 ///
@@ -434,4 +434,23 @@ impl SignalState {
         }
         pthread_sigmask(SigmaskHow::SIG_SETMASK, Some(&self.mask), None)
     }
+}
+
+/// How a command ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
+    /// It exited with this code.
+    Exited(i32),
+    /// It was killed by the signal with this number.
+    Killed(i32),
+}
+
+/// Returns the text of a file below `/proc`, or `None` if it cannot be read.
+///
+/// Bytes that are not UTF-8 are replaced. The kernel cuts the name of a process after 15 bytes, even within a character.
+pub(crate) fn read_proc(path: &str) -> Option<String> {
+    // These files report a size of 0. Without room, the standard library would read them in many small steps.
+    let mut bytes = Vec::with_capacity(512);
+    File::open(format!("/proc/{path}")).ok()?.take(u64::MAX).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -11,11 +11,11 @@ use super::steps::{Run, Supervision};
 use crate::child::{Awaited, Outcome, Policy, StopReason, Supervisor, Work};
 use crate::codes::{MessageCode, log_error, log_warn};
 use crate::config::RunOptions;
-use crate::events::event::Status;
 use crate::exit::{Code, ExitStatus};
 use crate::holder::LeaseSet;
 use crate::model::{CommandExit, Key};
-use crate::os::{forced_exit, sys};
+use crate::os::forced_exit;
+use crate::os::sys::{self, Status};
 use crate::view::messages;
 
 impl Run<'_> {

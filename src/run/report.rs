@@ -19,13 +19,12 @@ use tempfile::NamedTempFile;
 use super::lease::stop::Stop;
 use crate::codes::log_error;
 use crate::config::{self, RunOptions};
-use crate::events::event::Status;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::LeaseSet;
 use crate::job::Finding;
 use crate::model::{Fence, Holder, Key, LeaseId, OwnerInfo, SkipReason, Timestamp};
 use crate::os::clock::BootInstant;
-use crate::os::sys;
+use crate::os::sys::{self, Status};
 use crate::output;
 use crate::view::json::{SCHEMA, add, hold_json, info, millis, rfc3339, time};
 

@@ -27,15 +27,14 @@ use super::state::{self, Awaited, JobProgress, JobTable};
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
 use crate::config;
-use crate::events::event::Status;
 use crate::events::event_loop::EventLoop;
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::host_time;
 use crate::job::{Agenda, Finding};
 use crate::model::Key;
 use crate::os::clock::BootInstant;
-use crate::os::signal::{self, SignalReader};
-use crate::os::sys::{self, WaitStatus};
+use crate::os::handlers::{self, SignalReader};
+use crate::os::sys::{self, Status, WaitStatus};
 use crate::output::tell;
 use crate::view::messages;
 
@@ -82,7 +81,7 @@ pub(crate) fn run(file: CrontabFile, options: Options, global: &args::Global) ->
     let failure = |error: io::Error| ExitError::os("cannot listen to signals", &error);
     // A pipe may never end, and a signal has to end that read.
     let early_text = file.is_stream().then(|| file.read()).transpose()?;
-    let mut signals = signal::receive(&SIGNALS).map_err(failure)?;
+    let mut signals = handlers::receive(&SIGNALS).map_err(failure)?;
     let mut events = EventLoop::new().map_err(failure)?;
     let text = early_text.map_or_else(|| file.read_settled(), Ok)?;
     let (jobs, warnings) = match reader::load(&file, &text, global) {

@@ -4,11 +4,15 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::limit::LEAVE_TIME;
-use super::{Answer, End, TakenKey, Wait, WaitLimit};
+use super::goal::{Answer, TakenKey};
+use super::limit::{LEAVE_TIME, WaitLimit};
+use super::state::End;
+use super::steps::Wait;
 use crate::codes::{log_info, log_warn};
-use crate::holder::request::Request;
-use crate::holder::{RELEASE_TIMEOUT, RequestLimits, release_until, timed_out};
+use crate::holder::limits::{RELEASE_TIMEOUT, RequestLimits};
+use crate::holder::release::release_until;
+use crate::holder::request::RepeatedRequest;
+use crate::holder::retry::timed_out;
 use crate::model::{Key, LevelId, Released, WAITER_TTL};
 use crate::os::clock::BootInstant;
 use crate::os::mutex::lock;
@@ -148,7 +152,7 @@ fn read_head(store: &Arc<dyn Store>, key: &Key, timeout: Duration) -> Result<(),
     let try_once = move |store: &dyn Store, cx: Cx| {
         store.read_one(Cx { timeout: None, deadline: Some(end), ..cx }, Query::Head(&key))
     };
-    Request { store, limits, deadline: &|| end, renews: None }.send(try_once).map(drop)
+    RepeatedRequest { store, limits, deadline: &|| end, renews: None }.send(try_once).map(drop)
 }
 
 /// Reads these keys. Returns `None` unless the store answers that each of them has a holder.

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::holder::{RELEASE_TIMEOUT, REQUEST_TIMEOUT, Timeouts};
+use crate::holder::limits::RELEASE_TIMEOUT;
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
+use crate::store::retry::REQUEST_TIMEOUT;
 
 /// The timeout of the first try, during which dlock does not react to signals.
 pub(super) const FIRST_TIMEOUT: Duration = Duration::from_millis(800);
@@ -14,6 +15,15 @@ pub(super) const GRACE: Duration = Duration::from_millis(250);
 
 /// How long dlock may take to leave the queue and to learn who holds the key, counted from the end of `-w`.
 pub(super) const LEAVE_TIME: Duration = Duration::from_millis(850);
+
+/// The time limits of an acquire request.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// The time to wait for a busy key. `None` waits forever, zero does not wait.
+    pub wait: Option<Duration>,
+    /// The time to retry an unreachable store.
+    pub store: Duration,
+}
 
 /// The time that a run has for all its waits.
 #[derive(Clone, Copy, Debug)]
@@ -111,3 +121,6 @@ impl WaitLimit {
         Cx::by(self.leave_by)
     }
 }
+
+/// The highest value of that limit.
+pub(super) const MAX_PAUSE: Duration = Duration::from_secs(2);

@@ -1,6 +1,6 @@
 //! Decides each step of a wait: when to ask the store, and when to give up.
 //!
-//! [`State::next`] takes the result of a step and returns the next one. It does no I/O, so the simulation can run it.
+//! [`WaitState::next`] takes the result of a step and returns the next one. It does no I/O, so the simulation can run it.
 
 use std::mem;
 use std::time::Duration;
@@ -8,10 +8,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::limit::{FIRST_TIMEOUT, GRACE, WaitLimit};
-use super::step::{End, News, Step};
-use crate::holder::{MAX_BACKOFF, REQUEST_TIMEOUT, backoff_after_refusals, timed_out};
+use crate::holder::retry::{backoff_after_refusals, timed_out};
 use crate::os::clock::BootInstant;
-use crate::store::retry::{LONGEST_TRY, backoff_time};
+use crate::store::retry::{LONGEST_TRY, MAX_BACKOFF, REQUEST_TIMEOUT, backoff_time};
 use crate::store::{ErrorKind, StoreError};
 
 /// The minimum timeout of a try. The error of a request that was cut short says nothing about the store.
@@ -49,7 +48,7 @@ struct Outage {
 }
 
 /// The state of a wait.
-pub(crate) struct State {
+pub(crate) struct WaitState {
     pub(super) limit: WaitLimit,
     /// The step that is under way.
     step: Step,
@@ -72,7 +71,7 @@ pub(crate) struct State {
     end: Option<(End, BootInstant)>,
 }
 
-impl State {
+impl WaitState {
     /// Returns the state of a wait that begins now, and its first step. `may_write` is whether that may get the key.
     pub(super) fn start(limit: WaitLimit, now: BootInstant, may_write: bool, retry_after: Duration) -> (Self, Step) {
         // A request before the wait may have been throttled. `-w` does not apply yet, so the sleep has to fit into it.
@@ -132,7 +131,7 @@ impl State {
         self.outage.is_none().then(|| end.after(self.limit.timeouts.store))
     }
 
-    /// Returns when [`State::tick`] or [`State::end`] must be called, unless there is news before.
+    /// Returns when [`WaitState::tick`] or [`WaitState::end`] must be called, unless there is news before.
     pub(crate) fn due(&self) -> Option<BootInstant> {
         match (&self.end, self.step) {
             (Some((_, latest)), _) => Some(*latest),
@@ -436,16 +435,60 @@ fn has_timed_out(step: Step, took: Duration) -> bool {
     matches!(step, Step::Try(timeout) if took > timeout * 9 / 10)
 }
 
+// The steps of a wait, their results, and the ways in which a wait ends.
+
+/// What the caller of [`WaitState`](super::State) has to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Send the next request, with this timeout.
+    Try(Duration),
+    /// Sleep for this time, and then until the key may be free.
+    Watch(Duration),
+    Sleep(Duration),
+    /// Send no more requests. [`WaitState::end`](super::WaitState::end) tells why.
+    Stop,
+}
+
+/// The result of a step.
+#[derive(Debug)]
+pub(super) enum News {
+    Granted,
+    /// The store has given an answer that no wait can change.
+    Refused,
+    /// The key is busy.
+    Taken,
+    /// Some keys of a pool are busy. The servers of the others have not answered.
+    SomeTaken,
+    /// The store has answered, and another request has to follow at once.
+    Again,
+    /// A watch or a sleep is over.
+    Woken,
+    Failed(StoreError),
+}
+
+/// Why a wait has ended.
+#[derive(Clone, Debug)]
+pub(crate) enum End {
+    /// The result is that of the last try.
+    Answered,
+    /// The caller does not wait any longer for the busy key.
+    GaveUp,
+    /// `-w` is over. The key was busy, but the store has failed with this error since.
+    InDoubt(StoreError),
+    Failed(StoreError),
+    Signal(Signal),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::holder::Timeouts;
+    use crate::holder::wait::limit::Timeouts;
 
     #[test]
     fn a_try_without_an_answer_does_not_excuse_the_store_as_slow() {
         let at = |millis| BootInstant::since_boot(Duration::from_millis(millis));
         let timeouts = Timeouts { wait: Some(Duration::from_secs(10)), store: Duration::from_secs(10) };
-        let (mut state, _) = State::start(WaitLimit::new(timeouts, at(0)), at(0), false, Duration::ZERO);
+        let (mut state, _) = WaitState::start(WaitLimit::new(timeouts, at(0)), at(0), false, Duration::ZERO);
         let silence = News::Failed(StoreError::new(ErrorKind::Unreachable, "it did not answer in time"));
         for (millis, news) in [(10, News::Taken), (5100, News::Woken), (10_100, silence)] {
             state.next(at(millis), news, false, Duration::ZERO);

@@ -9,13 +9,13 @@ use crate::store::{ErrorKind, StoreError};
 /// The timeout of a single request.
 ///
 /// It is shorter than the usual total time, so that a lost reply leaves time for another try.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most time that one request for a key gets, from its read to its write.
 pub(crate) const LONGEST_TRY: Duration = REQUEST_TIMEOUT.saturating_mul(2);
 
 /// The maximum delay before a request to a store that has failed. The minimum is half of it.
-pub const MAX_BACKOFF: Duration = Duration::from_millis(400);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_millis(400);
 
 /// Returns a time between half of `max` and all of it. It is random, so that many clients do not retry at once.
 pub(crate) fn backoff_time(max: Duration) -> Duration {

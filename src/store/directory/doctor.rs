@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FileSystem, Rights};
 use crate::codes::FindingId;
-use crate::os::process::read_proc;
+use crate::os::sys::read_proc;
 use crate::store::diagnosis::{Diagnosis, Finding};
 
 /// The limits for a warning, in bytes and in files. A key needs 8 KiB once it was held.

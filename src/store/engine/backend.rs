@@ -4,10 +4,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::call::{Call, Wait};
 use super::client::Client;
 use super::deletion::QUIET_TIME;
-use super::transact::Call;
-use super::wait::Wait;
 use super::watch::PollingObserver;
 use crate::model::{
     AcquireRequest, Clock, CommandExit, Decision, Key, LevelId, Record, RefusedRun, Released, Timestamp, WAITER_TTL,

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
+use super::clock::ServerClock;
 use super::deletion::Creators;
-use super::headroom::Yielding;
-use super::overflow::OwnEntries;
+use super::entries::OwnEntries;
 use super::rationing::Rationing;
 use super::snapshot::Snapshot;
-use crate::model::{Key, LevelId, Timestamp};
-use crate::os::clock::{self, BootInstant};
+use crate::model::{Key, LevelId};
+use crate::os::clock::BootInstant;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::{ConnectionPool, PooledConnection};
 use crate::store::{Capabilities, Cx, StoreInfo, lock};
@@ -47,6 +47,15 @@ pub(in crate::store) struct Client<C, V> {
     was_served: AtomicBool,
     /// The time before which the server wants no request.
     retry_at: Mutex<Option<BootInstant>>,
+}
+
+/// How the holder of this process makes way.
+#[derive(Clone, Copy)]
+pub(super) struct Yielding {
+    /// When its command has started.
+    pub(super) began: BootInstant,
+    /// Whether it connects only for its heartbeats. Otherwise it may only do without its watch, and keeps one connection.
+    pub(super) has_left: bool,
 }
 
 /// A record after a write of this process.
@@ -125,67 +134,6 @@ impl<C: PooledConnection, V> Client<C, V> {
         if !self.was_served() {
             self.idle.clear();
         }
-    }
-}
-
-/// What a process knows of the server's time.
-#[derive(Default)]
-pub(in crate::store) struct ServerClock {
-    last: Mutex<Option<Reading>>,
-    /// A time that tests set for the lock rules.
-    fixed: Mutex<Option<Timestamp>>,
-}
-
-/// A time that a server has reported.
-struct Reading {
-    /// The name of the clock, if the store has several.
-    source: String,
-    time: Timestamp,
-    received_at: BootInstant,
-}
-
-impl ServerClock {
-    /// Remembers a time that the server has just reported, and returns it.
-    pub(in crate::store) fn note(&self, time: Timestamp) -> Timestamp {
-        self.note_from(String::new(), time)
-    }
-
-    /// Does the same for a store with several clocks.
-    pub(in crate::store) fn note_from(&self, source: String, time: Timestamp) -> Timestamp {
-        *lock(&self.last) = Some(Reading { source, time, received_at: BootInstant::now() });
-        time
-    }
-
-    /// Returns the name of the clock that was read last, and its time now. It is behind by the time that the reply took.
-    pub(in crate::store) fn estimate(&self) -> Option<(String, Timestamp)> {
-        let now = |last: &Reading| last.time.after(BootInstant::now().since(last.received_at));
-        lock(&self.last).as_ref().map(|last| (last.source.clone(), now(last)))
-    }
-
-    /// Returns the earliest time that the clock which was read last can show now, although this host's clock may drift.
-    pub(super) fn at_least(&self) -> Option<Timestamp> {
-        let now = |last: &Reading| last.time.after(clock::least_elsewhere(BootInstant::now().since(last.received_at)));
-        lock(&self.last).as_ref().map(now)
-    }
-
-    /// Returns the estimated time. It is zero until a record was read; without records there are no ages to compute.
-    pub(in crate::store) fn now(&self) -> Timestamp {
-        self.estimate().map_or_else(Timestamp::default, |(_, time)| time)
-    }
-
-    /// Returns the time for the lock rules if the server's time is `time`.
-    pub(in crate::store) fn for_rules(&self, time: Timestamp) -> Timestamp {
-        lock(&self.fixed).unwrap_or(time)
-    }
-
-    /// Returns whether a test has set the time for the lock rules.
-    pub(in crate::store) fn is_fixed(&self) -> bool {
-        lock(&self.fixed).is_some()
-    }
-
-    /// Sets a fixed time for the lock rules, or returns to the server's clock with `None`.
-    pub(in crate::store) fn fix(&self, time: Option<Timestamp>) {
-        *lock(&self.fixed) = time;
     }
 }
 

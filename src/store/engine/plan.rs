@@ -1,9 +1,9 @@
 //! Plans the write for a change of a record, without any I/O.
 
+use super::call::Call;
+use super::entries::{OverflowChange, QueueLimits, Refill};
 use super::notify;
-use super::overflow::{OverflowChange, QueueLimits, Refill};
 use super::snapshot::{Liveness, Snapshot};
-use super::transact::Call;
 use crate::model::{Clock, LevelId, LevelState, Record, Timestamp};
 
 /// What a change has to store.
@@ -102,7 +102,7 @@ impl<V> Write<'_, V> {
 
     /// Puts the caller into the record after all, because the overflow queue has no room.
     pub(in crate::store) fn stay_in_record(&mut self) {
-        if let Some(waiter) = self.overflow.own.take().and_then(|(entry, _)| super::overflow::waiter(&entry)) {
+        if let Some(waiter) = self.overflow.own.take().and_then(|(entry, _)| super::entries::waiter_of(&entry)) {
             self.after.append_waiter(waiter);
             self.after.has_overflow = self.filled.has_overflow;
         }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{POLL_AT_HEAD, Sleep, Snapshot, Woken};
+use super::call::{POLL_AT_HEAD, Woken};
+use super::snapshot::Snapshot;
+use super::wait::Sleep;
 use crate::model::LevelState;
 use crate::os::clock::{self, BootInstant};
 use crate::store::WaitFor;

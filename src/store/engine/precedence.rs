@@ -2,7 +2,7 @@
 //!
 //! All other clients leave them time. But up to 16 readers may take a key at once, and any number may release it. If all of
 //! them wrote at once, only one write would succeed, and most waiters would lose their offers. So only the first
-//! [`WATCHERS`](super::notify::WATCHERS) waiters take the key at once. The others wait until one of those has taken it, or for [`PATIENCE`].
+//! [`WATCHERS`](super::notify::WATCHERS) waiters take the key at once. The others wait until one of those has taken it, or for [`YIELD_TIME`].
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::os::clock::jitter;
 /// How long a waiter that was offered the key leaves time to those ahead of it. They may be dead.
 ///
 /// This leaves it enough time to take the key before its offer ends.
-pub(in crate::store) const PATIENCE: Duration = Duration::from_millis(500);
+pub(in crate::store) const YIELD_TIME: Duration = Duration::from_millis(500);
 
 /// The longest time that one change is assumed to take.
 const MAX_STEP: Duration = Duration::from_millis(30);

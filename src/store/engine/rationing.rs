@@ -35,7 +35,7 @@ pub(super) const RETRY: Duration = Duration::from_millis(50);
 const LIFE_PER_WAITER: Duration = Duration::from_secs(3);
 
 /// How long a process that has written before takes refusals for the turns of other clients, and not for an outage.
-const PATIENCE: Duration = Duration::from_secs(5);
+const MAX_THROTTLING: Duration = Duration::from_secs(5);
 
 /// A write that takes this long shows that the server is slow. The second value is how long that counts.
 const SLOW_WRITE: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_secs(30));
@@ -104,7 +104,7 @@ impl Rationing {
         if matches!(*last, LastWrite::Taken) {
             *last = LastWrite::Throttled(BootInstant::now());
         }
-        matches!(*last, LastWrite::Throttled(since) if BootInstant::now().since(since) < PATIENCE)
+        matches!(*last, LastWrite::Throttled(since) if BootInstant::now().since(since) < MAX_THROTTLING)
     }
 
     /// Returns the pause that takes the place of a write, or `None` if it may be sent. Its record was read at `read_at`.

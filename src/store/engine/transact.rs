@@ -4,59 +4,18 @@ use std::time::Duration;
 
 use super::backend::{Backend, Failure};
 use super::backoff::{Backoff, Delay};
+use super::call::Call;
 use super::client::Written;
-use super::overflow::{self, Overflow, Refill};
+use super::entries::Refill;
+use super::overflow::{self, Overflow};
 use super::plan::{Queueing, Write, plan};
 use super::server::{Read, Server, Swapped};
 use super::snapshot::Snapshot;
 use super::{precedence, rationing};
-use crate::model::{Clock, Key, LevelId, LevelState, Record};
+use crate::model::{Clock, LevelState, Record};
 use crate::os::clock::{self, BootInstant};
+use crate::store::lock;
 use crate::store::net::error::{ClassifyError, RequestError};
-use crate::store::{Cx, lock};
-
-/// One change of a record, and what has happened to it so far.
-#[derive(Clone, Copy)]
-pub(in crate::store) struct Call<'a> {
-    pub(in crate::store) key: &'a Key,
-    /// The caller's level, if it has one. It gets no notification.
-    pub(in crate::store) me: Option<LevelId>,
-    pub(in crate::store) until: BootInstant,
-    /// The context of the caller, with that end.
-    pub(in crate::store) cx: Cx<'a>,
-    /// A time before which the server has not read its clock for the result; see [`Renewal`](crate::store::Renewal).
-    pub(super) counts_from: BootInstant,
-    /// Whether the caller requests a new lease, and the server has not taken any change of its process yet.
-    pub(in crate::store) is_newcomer: bool,
-    /// Whether the caller replaces holders. It needs no room among the waiters.
-    pub(in crate::store) replaces: bool,
-    /// Whether the write notifies other clients.
-    pub(in crate::store) notifies: bool,
-    /// How often other clients have written first.
-    pub(in crate::store) lost_races: u32,
-    /// How often the caller has backed off.
-    pub(in crate::store) backoffs: u32,
-}
-
-impl<'a> Call<'a> {
-    /// Returns a change that begins now. It is made on behalf of the level `me`, if there is one.
-    pub(super) fn new(cx: Cx<'a>, key: &'a Key, me: Option<LevelId>) -> Self {
-        let (counts_from, until) = (BootInstant::now(), cx.end());
-        let own_level = me.map(|level| (key, level)).or(cx.own_level);
-        Self {
-            key,
-            me,
-            until,
-            cx: Cx { own_level, ..cx.with_end(until) },
-            counts_from,
-            is_newcomer: false,
-            replaces: false,
-            notifies: true,
-            lost_races: 0,
-            backoffs: 0,
-        }
-    }
-}
 
 /// The result of one try.
 pub(in crate::store) enum Transacted<T> {

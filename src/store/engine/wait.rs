@@ -6,74 +6,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::backend::Failure;
-use super::headroom::{self, Headroom};
+use super::call::{POLL, POLL_AT_HEAD, Wait, Woken};
+use super::client::Yielding;
 use super::overflow::{self, Overflow};
-use super::precedence::PATIENCE;
+use super::precedence::YIELD_TIME;
 use super::server::{Read, Server};
 use super::snapshot::Snapshot;
 use super::transact::Transactions;
 use super::wait_plan::{WaitPlan, plan};
-use crate::model::{Key, LevelId, Record, Timestamp, WAITER_TTL};
+use crate::model::{LevelId, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::{self, BootInstant};
 use crate::store::net::error::RequestError;
-use crate::store::{Cx, WaitFor};
-
-/// How often a client reads the record if nothing notifies it. An offered key passes to the next waiter after a second.
-pub(in crate::store) const POLL: Duration = Duration::from_millis(600);
-
-/// How often the waiters at the head of a queue do so. There are few of them.
-pub(in crate::store) const POLL_AT_HEAD: Duration = Duration::from_millis(100);
-
-/// One wait of a caller.
-#[derive(Clone, Copy)]
-pub(in crate::store) struct Wait<'a> {
-    pub(in crate::store) key: &'a Key,
-    pub(in crate::store) watch: &'a WaitFor,
-    /// The end of the wait.
-    pub(in crate::store) until: Option<BootInstant>,
-    /// How long each request may take.
-    pub(in crate::store) limit: Duration,
-}
-
-impl<'a> Wait<'a> {
-    pub(super) fn new(key: &'a Key, watch: &'a WaitFor, timeout: Option<Duration>, request_timeout: Duration) -> Self {
-        // A holder has to send heartbeats, so its requests must not outlast the wait.
-        let limit = timeout.filter(|_| matches!(watch, WaitFor::Hold(_))).unwrap_or(request_timeout);
-        Self { key, watch, until: timeout.map(|timeout| BootInstant::now().after(timeout)), limit }
-    }
-
-    /// Returns the end of a request that begins now.
-    pub(in crate::store) fn deadline(&self) -> BootInstant {
-        let end = BootInstant::now().after(self.limit);
-        match self.until {
-            // A read that begins at the end of the wait needs some time, too.
-            Some(until) if self.is_of_holder() => end.min(until.after(self.limit / 8)),
-            _ => end,
-        }
-    }
-
-    pub(in crate::store) fn is_over(&self) -> bool {
-        self.until.is_some_and(|until| until.left().is_zero())
-    }
-
-    /// Returns `wake`, or the end of the wait if that is earlier.
-    pub(in crate::store) fn at_most(&self, wake: BootInstant) -> BootInstant {
-        self.until.map_or(wake, |until| until.min(wake))
-    }
-
-    pub(in crate::store) const fn is_of_holder(&self) -> bool {
-        matches!(self.watch, WaitFor::Hold(_))
-    }
-}
-
-/// What a client does after a sleep.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::store) enum Woken {
-    /// It reads the record again.
-    Read,
-    /// It returns to its caller.
-    Act,
-}
+use crate::store::{Cx, lock};
 
 /// The steps of one wait.
 pub(in crate::store) trait Sleeper {
@@ -81,7 +25,7 @@ pub(in crate::store) trait Sleeper {
     type Error;
 
     /// How long a waiter that is offered the key leaves time to those ahead of it.
-    const PATIENCE: Duration;
+    const YIELD_TIME: Duration;
 
     /// Returns the record and the time of a snapshot.
     fn view(snapshot: &Self::Snapshot) -> (&Record, Timestamp);
@@ -103,7 +47,7 @@ pub(in crate::store) trait Sleeper {
 pub(in crate::store) fn sleep_until_due<S: Sleeper>(sleeper: &mut S, wait: &Wait<'_>) -> Result<(), S::Error> {
     while let Some(snapshot) = sleeper.read()? {
         let ((record, now), read_at) = (S::view(&snapshot), BootInstant::now());
-        let Some(mut plan) = plan(record, now, wait.watch, S::PATIENCE).filter(|_| !wait.is_over()) else { break };
+        let Some(mut plan) = plan(record, now, wait.watch, S::YIELD_TIME).filter(|_| !wait.is_over()) else { break };
         if let Some(me) = plan.due(wait.watch, now) {
             plan.signed = Some(now.after(WAITER_TTL));
             if !sleeper.renew(&snapshot, me, now.after(WAITER_TTL))? {
@@ -223,7 +167,7 @@ impl<S: Waits + Transactions> Sleeper for OnConnection<'_, S> {
     type Snapshot = Snapshot<S::Version>;
     type Error = Failure<S>;
 
-    const PATIENCE: Duration = if S::HAS_ROW_LOCKS { Duration::ZERO } else { PATIENCE };
+    const YIELD_TIME: Duration = if S::HAS_ROW_LOCKS { Duration::ZERO } else { YIELD_TIME };
 
     fn view(snapshot: &Self::Snapshot) -> (&Record, Timestamp) {
         (&snapshot.current, snapshot.now)
@@ -261,8 +205,8 @@ pub(in crate::store) fn wait<S: Waits + Transactions + Overflow>(
     let limit = if is_holder { wait.limit.min(S::HOLDER_LIMIT) } else { wait.limit };
     let wait = &Wait { limit, ..*wait };
     if is_holder && let Some(until) = wait.until {
-        if headroom::skips_watch(server, until)? {
-            clock::sleep(until.left().min(headroom::MAX_ABSENCE));
+        if skips_watch(server, until)? {
+            clock::sleep(until.left().min(MAX_ABSENCE));
             return Ok(());
         }
         let has_many_holders = server.has_many_holders(until)?;
@@ -323,4 +267,67 @@ fn wait_on<S: Waits + Transactions + Overflow>(
         }
         Err(failure) => Err(server.give_up(connection, failure, Cx::until(wait.deadline()))),
     }
+}
+
+// Decides when the holder for a job of a crontab leaves its connections to the commands that start with it.
+//
+// A holder without a connection loses its lease if the server stays full. So it gives up its last one only at the start of its
+// command, and comes back soon.
+
+/// For how long after the start of its command a holder expects further commands to start. Its first watch falls into that time.
+const RUSH: Duration = Duration::from_secs(2);
+
+/// The longest time until a holder that has made way asks whether it may come back.
+pub(super) const MAX_ABSENCE: Duration = Duration::from_secs(10);
+
+/// dlock may always have so many connections.
+const FEW: u64 = 8;
+
+/// The connections that stay free for the heartbeats of the holders that have not come back.
+const RESERVE: u64 = 4;
+
+/// The connections of a busy server, by its tightest limit.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct Headroom {
+    pub(in crate::store) of_dlock: u64,
+    pub(in crate::store) free: u64,
+}
+
+impl Headroom {
+    /// Returns whether the server would be full if the command of each holder logged in, too.
+    const fn is_tight(self) -> bool {
+        self.of_dlock > FEW && self.of_dlock * 2 > self.free
+    }
+
+    const fn has_room_to_return(self) -> bool {
+        self.free > RESERVE
+    }
+}
+
+/// Closes the connections of a holder whose command has just started, if the server is nearly full.
+pub(in crate::store) fn make_way<S: Waits>(server: &S, until: BootInstant) {
+    let began = BootInstant::now();
+    // Without an answer, the holder keeps its connection.
+    let has_left = server.headroom(until).is_ok_and(|headroom| headroom.is_some_and(Headroom::is_tight));
+    *lock(&server.client().yielding) = Some(Yielding { began, has_left });
+    if has_left {
+        server.client().idle.clear();
+    }
+}
+
+/// Returns whether a holder does without its next watch. A holder that has left closes its connections again.
+pub(super) fn skips_watch<S: Waits>(server: &S, until: BootInstant) -> Result<bool, Failure<S>> {
+    let client = server.client();
+    let Some(Yielding { began, has_left }) = *lock(&client.yielding) else { return Ok(false) };
+    let skips = if BootInstant::now().since(began) < RUSH {
+        has_left || server.headroom(until)?.is_some_and(Headroom::is_tight)
+    } else {
+        server.headroom(until)?.is_some_and(|headroom| !headroom.has_room_to_return())
+    };
+    if !skips {
+        *lock(&client.yielding) = None;
+    } else if has_left {
+        client.idle.clear();
+    }
+    Ok(skips)
 }

@@ -55,8 +55,8 @@ impl WaitPlan {
 
 /// Returns how long to sleep according to the stored record. Returns `None` if it is time to act.
 ///
-/// A waiter that was offered the key leaves time to those ahead of it for `patience`, unless it is one of the first.
-pub(super) fn plan(stored: &Record, now: Timestamp, watch: &WaitFor, patience: Duration) -> Option<WaitPlan> {
+/// A waiter that was offered the key leaves time to those ahead of it for `yield_time`, unless it is one of the first.
+pub(super) fn plan(stored: &Record, now: Timestamp, watch: &WaitFor, yield_time: Duration) -> Option<WaitPlan> {
     let record = stored.clone().seen(&now);
     match watch {
         WaitFor::Turn(me) => {
@@ -64,7 +64,7 @@ pub(super) fn plan(stored: &Record, now: Timestamp, watch: &WaitFor, patience: D
             let waiter = &record.queue[index];
             let watches = index < WATCHERS;
             if let Some(offered_at) = waiter.offered_at {
-                let turn = offered_at.after(patience);
+                let turn = offered_at.after(yield_time);
                 return (!watches && turn > now).then_some(WaitPlan {
                     instant: Some(turn),
                     watches,
@@ -72,7 +72,7 @@ pub(super) fn plan(stored: &Record, now: Timestamp, watch: &WaitFor, patience: D
                     yields: Yields::Now,
                 });
             }
-            let yields = if watches || waiter.mode == Mode::Exclusive || patience.is_zero() {
+            let yields = if watches || waiter.mode == Mode::Exclusive || yield_time.is_zero() {
                 Yields::Never
             } else {
                 Yields::WhenOffered

@@ -17,7 +17,7 @@ use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
 use crate::store::WaitFor;
 use crate::store::engine::notify::{ACT, LOOK, WATCHERS};
-use crate::store::engine::precedence::PATIENCE;
+use crate::store::engine::precedence::YIELD_TIME;
 use crate::store::engine::{Sleeper, Wait, WaitPlan, Woken, Yields, sleep_until_due};
 
 /// How often a waiter without events reads the record. An event may get lost between the member and the client.
@@ -87,7 +87,7 @@ impl Sleeper for Waiting<'_> {
     type Snapshot = Snapshot;
     type Error = RequestError;
 
-    const PATIENCE: Duration = PATIENCE;
+    const YIELD_TIME: Duration = YIELD_TIME;
 
     fn view(snapshot: &Snapshot) -> (&Record, Timestamp) {
         (&snapshot.current, snapshot.now)

@@ -11,8 +11,7 @@ use nix::unistd::{AccessFlags, eaccess, faccessat};
 
 use super::directory::Directory;
 use crate::codes::FindingId;
-use crate::os::process::read_proc;
-use crate::os::sys;
+use crate::os::sys::{self, read_proc};
 use crate::store::StoreError;
 use crate::store::diagnosis::{Diagnosis, Finding};
 use crate::store::directory::doctor::{KeyEntry, Space, check_file_system, check_rights, check_space, mount_of};

@@ -20,7 +20,7 @@ use super::address::Address;
 use super::error::{RequestError, ServerError};
 use super::kubeconfig::{Cluster, Data, Source};
 use crate::os::clock::{self, BootInstant};
-use crate::os::{signal, sys};
+use crate::os::{handlers, sys};
 use crate::secret::Secret;
 use crate::store::lock;
 use crate::store::net::credentials;
@@ -93,7 +93,7 @@ impl Login {
             return Ok(());
         }
         // The plug-in and its children would outlive a dlock that a signal ends.
-        signal::with_end_deferred(|has_to_end| {
+        handlers::with_end_deferred(|has_to_end| {
             loop {
                 clock::sleep(PLUGIN_POLL);
                 let mut state = lock(&self.0);

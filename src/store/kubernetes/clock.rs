@@ -14,8 +14,9 @@ use super::error::RequestError;
 use super::lease::{Lease, stamp};
 use crate::model::{Holder, Key, LevelId, Record, Timestamp};
 use crate::os::clock::{BootInstant, wall_clock};
-use crate::store::engine::{Backend as _, CoarseTime};
+use crate::store::engine::Backend as _;
 use crate::store::lock;
+use crate::store::net::coarse_time::CoarseTime;
 use crate::store::net::http::PROXY_REMEDY;
 
 /// How long a good result counts. A tracked write costs the server more time.

@@ -10,7 +10,8 @@ use super::transact::participants;
 use crate::codes::log_warn_if_new;
 use crate::model::Key;
 use crate::os::clock::BootInstant;
-use crate::store::engine::{Backend as _, CoarseTime, Read, Snapshot};
+use crate::store::engine::{Backend as _, Read, Snapshot};
+use crate::store::net::coarse_time::CoarseTime;
 use crate::store::{Cx, Page};
 
 /// The number of requests for single Leases that take as long as one page of a list.

@@ -12,7 +12,8 @@ use super::wire::connection::{Connection, PRESENCE};
 use super::{MysqlBackend, Version};
 use crate::model::{Key, LevelId, Mode};
 use crate::os::clock::BootInstant;
-use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS};
+use crate::store::engine::entries::waiter_of;
+use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::{Call, Entry, Overflow, POLL, Place, QueueLimits, Server as _, Wait, Write};
 use crate::store::sql::rows::{QueryResult, entries};
 
@@ -97,7 +98,7 @@ impl Overflow for MysqlBackend {
         state: &mut Queued,
     ) -> Result<bool, RequestError> {
         // Others of the same mode may share the key for long.
-        let me = overflow::waiter(entry).filter(|me| me.mode == Mode::Exclusive && wake.left() >= MIN_WAIT);
+        let me = waiter_of(entry).filter(|me| me.mode == Mode::Exclusive && wake.left() >= MIN_WAIT);
         let awaited = if me.is_some() { self.awaited_in_overflow(connection, wait, entry, ahead)? } else { Vec::new() };
         if me.is_some_and(|me| awaited.contains(&me.lease)) {
             // It has moved meanwhile, and must not await those behind it.
@@ -151,6 +152,6 @@ impl MysqlBackend {
         let results =
             connection.execute(&[self.statements.ahead_in_overflow(wait.key, entry, place / 4)], wait.deadline())?;
         let entries = results.first().map_or_default(|result| entries(&result.rows));
-        Ok(entries.iter().filter_map(|(entry, _)| Some(overflow::waiter(entry)?.lease)).collect())
+        Ok(entries.iter().filter_map(|(entry, _)| Some(waiter_of(entry)?.lease)).collect())
     }
 }

@@ -19,7 +19,8 @@ use crate::codes::log_info;
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL, Waiter};
 use crate::os::clock::{BootInstant, jitter};
 use crate::store::Cx;
-use crate::store::engine::overflow::{self, BATCH_SIZE, HELPERS};
+use crate::store::engine::entries::{append, is_overtaken, waiter_of};
+use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::{
     Backend as _, Backoff, Call, Overflow, Place, QueueLimits, Refill, Server as _, Wait, Write,
 };
@@ -106,7 +107,7 @@ impl Overflow for NatsBackend {
                 }
                 rest = &rest[1..];
                 change.gone.push(entry.clone());
-                let expiry = match (overflow::waiter(entry), silent_for) {
+                let expiry = match (waiter_of(entry), silent_for) {
                     (Some(_), _) if is_listening => WAITER_TTL,
                     // It has had time to come back.
                     (Some(_), Some(silent_for)) if silent_for > RETURN_TIME => continue,
@@ -119,10 +120,8 @@ impl Overflow for NatsBackend {
                 size += entry.len();
                 moved.push((entry.clone(), now.after(expiry)));
             }
-            overflow::append(&mut record, &moved, now);
-            change
-                .left
-                .extend(moved.iter().filter_map(|(entry, _)| overflow::waiter(entry)).map(|waiter| waiter.lease));
+            append(&mut record, &moved, now);
+            change.left.extend(moved.iter().filter_map(|(entry, _)| waiter_of(entry)).map(|waiter| waiter.lease));
             let next = rest.first().and_then(|entry| number(entry));
             let last = entries.last().and_then(|entry| number(entry));
             record.has_overflow = next.is_some() || last.is_some_and(|last| last + MAX_GAP >= numbers.end);
@@ -149,7 +148,7 @@ impl Overflow for NatsBackend {
             next += ENTRY_BATCH;
             is_last = entries.last().and_then(|last| number(last)).is_none_or(|last| last + MAX_GAP < next);
             let here = entries.into_iter().zip(listening).filter(|(_, is_listening)| *is_listening);
-            overflow::append(record, &here.map(|(entry, _)| (entry, now.after(WAITER_TTL))).collect::<Vec<_>>(), now);
+            append(record, &here.map(|(entry, _)| (entry, now.after(WAITER_TTL))).collect::<Vec<_>>(), now);
         }
         Ok(())
     }
@@ -203,7 +202,7 @@ impl Overflow for NatsBackend {
         let Some(Snapshot { current: record, now, .. }) = self.read(connection, wait.key, wait.deadline())? else {
             return Ok(Place::Lost);
         };
-        let me = overflow::waiter(entry).filter(|me| record.removal(me.lease).is_none());
+        let me = waiter_of(entry).filter(|me| record.removal(me.lease).is_none());
         let Some(me) = me else { return Ok(Place::Lost) };
         if record.standing(me.lease) != LevelState::Gone {
             return Ok(Place::Moved);
@@ -213,7 +212,7 @@ impl Overflow for NatsBackend {
         // The queue was emptied when it came, or it seemed to be dead.
         let Some(ahead) = ahead else { return Ok(Place::Lost) };
         let is_short = LIMITS.needs_refill(&record, now);
-        let may_help = ahead < HELPERS || is_short || overflow::is_overtaken(me.asked_at, &record);
+        let may_help = ahead < HELPERS || is_short || is_overtaken(me.asked_at, &record);
         let longest = CHECK_INTERVAL.0 + CHECK_INTERVAL.1 * u32::try_from(ahead).unwrap_or(u32::MAX);
         let pause = if may_help { HELP_INTERVAL } else { longest + jitter(longest / 2) };
         // Most waiters of the record may be dead.
@@ -294,7 +293,7 @@ impl NatsBackend {
         now: Timestamp,
         until: BootInstant,
     ) -> Result<Vec<bool>, RequestError> {
-        let waiters: Vec<_> = entries.iter().map(|entry| overflow::waiter(entry)).collect();
+        let waiters: Vec<_> = entries.iter().map(|entry| waiter_of(entry)).collect();
         let subject = |waiter: &Waiter| format!("{}.{word}", self.address.bucket.level_subject(waiter.lease));
         let subjects: Vec<String> = waiters.iter().flatten().map(subject).collect();
         let mut answers = connection.have_listeners(&subjects, until)?.into_iter();

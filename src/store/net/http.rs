@@ -10,24 +10,26 @@ use std::{fmt, mem};
 
 use rustls::ClientConfig;
 use ureq::config::Config;
-pub(in crate::store) use ureq::http::{HeaderMap, Method, Request, Uri};
 use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport};
 use ureq::{Agent, Body, BodyReader};
 
 use super::cancel::CancelToken;
+use super::coarse_time::CoarseTime;
 use super::error::{ClassifyError, RequestError};
 use super::pool::PooledConnection;
 use super::proxy::Proxy;
-pub(in crate::store) use super::proxy::ProxyRules;
 use super::socket::Endpoint;
 use super::stream::{self, DeadlineSocket, Stream};
 use super::tls::{self, TlsConfig};
 use crate::model::Timestamp;
 use crate::os::clock::BootInstant;
 use crate::secret::Secret;
-use crate::store::engine::CoarseTime;
 use crate::store::lock;
+
+pub(in crate::store) use ureq::http::{HeaderMap, Method, Request, Uri};
+
+pub(in crate::store) use super::proxy::ProxyRules;
 
 /// The resolution of the `Date` header.
 pub(in crate::store) const DATE_GRAIN: Duration = Duration::from_secs(1);

@@ -1,9 +1,10 @@
 //! Shared by all backends that use the network: URLs, sockets, TLS, timeouts, connection pools and errors.
 
-#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
 pub(super) mod address;
 pub(super) mod budget;
 pub(super) mod cancel;
+#[cfg(any(feature = "etcd", feature = "mysql", feature = "nats", feature = "postgres"))]
+pub(super) mod coarse_time;
 pub(super) mod credentials;
 pub(super) mod drivers;
 pub(super) mod error;

@@ -34,7 +34,8 @@ use self::transact::Version;
 use crate::model::{Key, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
-use crate::store::engine::{Backend, Client, CoarseTime, ListVersions, PollingObserver, Server as _, use_engine};
+use crate::store::engine::{Backend, Client, ListVersions, PollingObserver, Server as _, use_engine};
+use crate::store::net::coarse_time::CoarseTime;
 use crate::store::{Cx, ErrorKind, Observer, Page, Scope, SetupOutcome, StoreError, lock};
 
 /// How far a time stamp with a fraction may lag. It has the time of the last tick of the server's kernel, which can be late.

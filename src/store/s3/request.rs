@@ -21,7 +21,8 @@ use super::{S3Backend, xml};
 use crate::model::{Timestamp, hex};
 use crate::os::clock::BootInstant;
 use crate::store::Cx;
-use crate::store::engine::{Backend as _, CoarseTime, Server as _};
+use crate::store::engine::{Backend as _, Server as _};
+use crate::store::net::coarse_time::CoarseTime;
 use crate::store::net::http::{Connection, Method, Request, Response};
 use crate::store::net::start_as_text;
 

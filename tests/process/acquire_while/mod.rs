@@ -109,7 +109,8 @@ fn a_release_that_only_the_store_sees_spares_the_script(store: &Store) {
         let timeout = Duration::from_secs(20);
         let other = dlock::store::open(&url, dlock::store::OpenMode::Look, timeout).expect("a store");
         let key = dlock::model::Key::parse("k").expect("a key");
-        dlock::holder::release(&*other, &key, id, Some(&dlock::model::CommandExit::default()), timeout)
+        other
+            .release(dlock::store::Cx::default(), &key, id, Some(&dlock::model::CommandExit::default()))
             .expect("it works");
     }
     wait_for("the end of the keeper", || keepers(store).is_empty());

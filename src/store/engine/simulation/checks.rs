@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::memory::Stored;
 use crate::model::{AcquireRequest, Holder, Key, LeaseId, LevelId, Mode, Record, Terms, Timestamp, Waiter};
 use crate::os::clock::BootInstant;
-use crate::store::engine::overflow;
+use crate::store::engine::entries;
 
 /// How long after a client the last waiter of a record may have come before the client may skip the overflow queue.
 ///
@@ -198,7 +198,7 @@ fn line(stored: &Stored) -> Vec<InLine> {
         is_in_overflow: false,
     });
     let in_record = stored.record.queue.iter().map(|waiter| (waiter.clone(), None));
-    let entries = stored.entries.iter().filter_map(|(entry, until)| Some((overflow::waiter(entry)?, Some(*until))));
+    let entries = stored.entries.iter().filter_map(|(entry, until)| Some((entries::waiter_of(entry)?, Some(*until))));
     let waiters = in_record.chain(entries).filter(|(it, _)| stored.record.removal(it.lease).is_none());
     let waiters = waiters.map(|(it, entry_until)| InLine {
         lease: it.lease,

@@ -11,10 +11,13 @@ use crate::model::{Key, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
+use crate::store::engine::snapshot::Snapshot;
+use crate::store::engine::wait::Waits;
 use crate::store::engine::{
-    Backend, Begun, Call, Client, CoarseTime, Entry, Overflow, Place, QueueLimits, Read, Server, Snapshot, Swapped,
-    Transactions, Wait, Waits, Write, use_engine,
+    Backend, Begun, Call, Client, Entry, Overflow, Place, QueueLimits, Read, Server, Swapped, Transactions, Wait,
+    Write, use_engine,
 };
+use crate::store::net::coarse_time::CoarseTime;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;

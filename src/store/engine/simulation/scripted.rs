@@ -7,9 +7,10 @@ use super::memory::{Connection, Refusal, RequestError};
 use crate::model::{AcquireRequest, Decision, Key, LeaseId, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
+use crate::store::engine::snapshot::Snapshot;
+use crate::store::engine::wait::Waits;
 use crate::store::engine::{
-    Admission, Backend, Client, Entry, Liveness, Overflow, Read, Server, Snapshot, Swapped, Transactions, Wait, Waits,
-    Write, use_engine,
+    Admission, Backend, Client, Entry, Liveness, Overflow, Read, Server, Swapped, Transactions, Wait, Write, use_engine,
 };
 use crate::store::net::socket::Endpoint;
 use crate::store::{Cx, Inspected, Page, Query, Scope, Store, StoreError, Transact as _, WaitFor, lock};
