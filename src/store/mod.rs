@@ -45,9 +45,7 @@ pub(crate) use self::api::{parallel, retry};
 #[cfg(feature = "remote")]
 pub use self::engine::Transact;
 #[cfg(feature = "redis")]
-pub use self::redis::quorum::{NodeUptime, Origin, Quorum, Vote, Voter};
-#[cfg(feature = "redis")]
-pub use self::redis::ring::{Connect, KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
+pub use self::redis::ring;
 pub use self::registry::fresh_credentials::{ReadUrl, RefreshingStore};
 pub use self::registry::open::{OpenMode, open, open_guards};
 pub use self::registry::url::{InvalidUrl, StoreUrl};

@@ -11,9 +11,8 @@ use redis::{Cmd, Value, cmd};
 
 use super::address::Endpoint;
 use super::error::{RequestError, ServerError, is_down};
+use super::names::SLOTS;
 use super::pool::RequestOptions;
-use super::request::Request;
-use super::slot::SLOTS;
 use super::{lock, reply};
 use crate::os::clock::BootInstant;
 use crate::store::net::socket::share_of_time;
@@ -30,11 +29,11 @@ pub(super) const MIN_TRY: Duration = Duration::from_millis(50);
 /// The known topology of a cluster.
 pub(super) struct ClusterMap {
     seeds: Vec<Endpoint>,
-    state: Mutex<State>,
+    known: Mutex<KnownNodes>,
 }
 
 #[derive(Default)]
-struct State {
+struct KnownNodes {
     owners: HashMap<u16, Endpoint>,
     /// All known masters and replicas. The seeds may be gone when they are needed again.
     nodes: Vec<Endpoint>,
@@ -42,6 +41,22 @@ struct State {
     next: usize,
     /// The node of each request that is on its way.
     asked: Vec<Endpoint>,
+}
+
+/// A command for a key in a slot.
+///
+/// While a slot moves to another node, a command must not use several names. Then `record_only` is sent instead, if
+/// there is one.
+pub(super) struct RoutedCommand {
+    pub(super) slot: u16,
+    pub(super) command: Cmd,
+    pub(super) record_only: Option<Cmd>,
+}
+
+impl RoutedCommand {
+    pub(super) const fn new(slot: u16, command: Cmd) -> Self {
+        Self { slot, command, record_only: None }
+    }
 }
 
 /// A range of slots with their master, and those of its replicas that are not known to be down.
@@ -89,53 +104,53 @@ impl ClusterMap {
     pub(super) fn new(seeds: &[Endpoint]) -> Self {
         // Spread the first requests of many processes over the nodes.
         let next = std::process::id() as usize;
-        Self { seeds: seeds.to_vec(), state: Mutex::new(State { next, ..State::default() }) }
+        Self { seeds: seeds.to_vec(), known: Mutex::new(KnownNodes { next, ..KnownNodes::default() }) }
     }
 
     pub(super) fn learn(&self, slot: u16, owner: &Endpoint) {
-        lock(&self.state).owners.insert(slot, owner.clone());
+        lock(&self.known).owners.insert(slot, owner.clone());
     }
 
     /// Forgets which slots a node has, after it failed. Another node may have taken over.
     pub(super) fn forget(&self, node: &Endpoint) {
-        lock(&self.state).owners.retain(|_, owner| owner != node);
+        lock(&self.known).owners.retain(|_, owner| owner != node);
     }
 
     /// Does the same for all nodes.
     pub(super) fn forget_all(&self) {
-        lock(&self.state).owners.clear();
+        lock(&self.known).owners.clear();
     }
 
     /// Returns whether a node has reported the slots of the cluster.
     ///
     /// This also proves that it belongs to a cluster. A single server would execute any command.
     pub(super) fn is_known(&self) -> bool {
-        !lock(&self.state).nodes.is_empty()
+        !lock(&self.known).nodes.is_empty()
     }
 
     /// Returns the nodes that can redirect a request, starting with a different one each time.
     ///
     /// A node that has yet to answer comes last. It may be a frozen master, which would execute the request when it continues.
     fn candidates(&self) -> Vec<Endpoint> {
-        let mut state = lock(&self.state);
+        let mut known = lock(&self.known);
         let mut candidates = self.seeds.clone();
-        candidates.extend(state.nodes.iter().cloned());
+        candidates.extend(known.nodes.iter().cloned());
         let mut seen = HashSet::new();
         candidates.retain(|candidate| seen.insert(candidate.clone()));
-        let first = state.next % candidates.len().max(1);
-        state.next = state.next.wrapping_add(1);
+        let first = known.next % candidates.len().max(1);
+        known.next = known.next.wrapping_add(1);
         candidates.rotate_left(first);
-        candidates.sort_by_key(|candidate| state.asked.contains(candidate));
+        candidates.sort_by_key(|candidate| known.asked.contains(candidate));
         candidates
     }
 
     /// Runs a `request` to `node`, and notes meanwhile that it is on its way.
     fn while_asking<T>(&self, node: &Endpoint, request: impl FnOnce() -> T) -> T {
-        lock(&self.state).asked.push(node.clone());
+        lock(&self.known).asked.push(node.clone());
         let result = request();
-        let mut state = lock(&self.state);
-        if let Some(at) = state.asked.iter().position(|asked| asked == node) {
-            state.asked.swap_remove(at);
+        let mut known = lock(&self.known);
+        if let Some(at) = known.asked.iter().position(|asked| asked == node) {
+            known.asked.swap_remove(at);
         }
         result
     }
@@ -148,10 +163,10 @@ impl ClusterMap {
 
     /// Groups the positions of `slots` by the node that has the slot, as far as is known.
     pub(super) fn by_owner(&self, slots: impl Iterator<Item = u16>) -> BTreeMap<Option<Endpoint>, Vec<usize>> {
-        let state = lock(&self.state);
+        let known = lock(&self.known);
         let mut positions: BTreeMap<Option<Endpoint>, Vec<usize>> = BTreeMap::new();
         for (position, slot) in slots.enumerate() {
-            positions.entry(state.owners.get(&slot).cloned()).or_default().push(position);
+            positions.entry(known.owners.get(&slot).cloned()).or_default().push(position);
         }
         positions
     }
@@ -176,7 +191,7 @@ impl ClusterMap {
     /// Sends a request to the node that has its slot, and follows redirections.
     pub(super) fn ask(
         &self,
-        request: &Request,
+        request: &RoutedCommand,
         options: RequestOptions,
         ask: impl Fn(&Endpoint, &Cmd, RequestOptions) -> Result<Value, RequestError>,
     ) -> Result<(Value, Endpoint), RequestError> {
@@ -264,12 +279,12 @@ impl ClusterMap {
 
     /// Returns the master with the lowest known slot.
     pub(super) fn first_master(&self) -> Option<Endpoint> {
-        let state = lock(&self.state);
-        state.owners.iter().min_by_key(|(slot, _)| **slot).map(|(_, owner)| owner.clone())
+        let known = lock(&self.known);
+        known.owners.iter().min_by_key(|(slot, _)| **slot).map(|(_, owner)| owner.clone())
     }
 
     fn owner(&self, slot: u16) -> Option<Endpoint> {
-        lock(&self.state).owners.get(&slot).cloned()
+        lock(&self.known).owners.get(&slot).cloned()
     }
 
     /// Parses and stores the reply of `node` to `CLUSTER SLOTS`.
@@ -291,16 +306,16 @@ impl ClusterMap {
             let owner = nodes.next().ok_or(RequestError::Protocol)?;
             found.push(Range { from, to, owner, replicas: nodes.collect() });
         }
-        let mut state = lock(&self.state);
+        let mut known = lock(&self.known);
         for Range { from, to, owner, replicas } in &found {
-            state.owners.extend((*from..=*to).map(|slot| (slot, owner.clone())));
+            known.owners.extend((*from..=*to).map(|slot| (slot, owner.clone())));
             for node in std::iter::once(owner).chain(replicas) {
-                if !state.nodes.contains(node) {
-                    state.nodes.push(node.clone());
+                if !known.nodes.contains(node) {
+                    known.nodes.push(node.clone());
                 }
             }
         }
-        drop(state);
+        drop(known);
         Ok(found)
     }
 }

@@ -1,9 +1,10 @@
 //! Errors of requests, and what they mean for a lock.
 
 use super::address::{Address, Endpoint, Servers};
+use super::ring::Membership;
+use crate::store::ErrorKind;
 use crate::store::api::error::{PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, ClassifyError};
-use crate::store::{ErrorKind, Membership};
 
 /// Why a request failed.
 pub(super) type RequestError = error::RequestError<ServerError>;

@@ -13,7 +13,7 @@ const MAX_THREADS: usize = 64;
 ///
 /// # Errors
 /// Fails if a thread cannot be started.
-pub(in crate::store) fn fan_out<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> io::Result<Vec<R>> {
+pub(super) fn fan_out<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> io::Result<Vec<R>> {
     let mut done = Vec::with_capacity(all.len());
     for batch in all.chunks(MAX_THREADS) {
         let work = &work;

@@ -4,43 +4,40 @@
 //! script refuses that write if a field of the job has changed since the read. Then the client begins again. Heartbeats and
 //! waiters change none of these fields, so they cannot delay such a write.
 
-use std::time::Duration;
-
 use serde_json::{Map, Value, json};
 
 use super::RedisStore;
 use super::error::RequestError;
+use super::pool::RequestOptions;
 use super::record::{self, JOB_FIELDS};
 use super::reply::Reply;
 use crate::model::{JobNote, Key, Record, Timestamp};
-use crate::os::clock::BootInstant;
+use crate::store::Cx;
 
 impl RedisStore {
     /// Applies a note, and returns whether it had an effect.
-    pub(super) fn apply_note(&self, key: &Key, note: &JobNote, within: Duration) -> Result<bool, RequestError> {
-        let replicas = if matches!(note, JobNote::Mark(_)) { 0 } else { self.address.replicas };
+    pub(super) fn apply_note(&self, cx: Cx, key: &Key, note: &JobNote) -> Result<bool, RequestError> {
+        let is_mark = matches!(note, JobNote::Mark(_));
+        let options = if is_mark { RequestOptions::until(self.deadline(cx)) } else { self.durable(cx) };
         if let JobNote::Start { level, starts } = note {
             // A start only depends on the lease, so it needs no read.
             let values = json!({ "starts": json!(starts).to_string() }).to_string();
-            return self.run_script_for(None, replicas, key, "start", &[&level.secret(), &values], within)?.is("noted");
+            return self.run_script_with(options, key, "start", &[&level.secret(), &values])?.is("noted");
         }
-        self.change_job(key, replicas, within, |job, now| job.note_job(&now, note))
+        self.change_job(options, key, |job, now| job.note_job(&now, note))
     }
 
-    /// Applies a rule to the job of a key, and returns whether it had an effect. An effect must reach this number of `replicas`.
+    /// Applies a rule to the job of a key, and returns whether it had an effect.
     ///
     /// `rule` gets a record with only the [`JOB_FIELDS`], and the time of the server. It runs again after a lost race.
     fn change_job(
         &self,
+        options: RequestOptions,
         key: &Key,
-        replicas: u32,
-        within: Duration,
         rule: impl Fn(&mut Record, Timestamp) -> bool,
     ) -> Result<bool, RequestError> {
-        let until = BootInstant::now().after(within);
         loop {
-            let read = self.run_script_for(None, 0, key, "look", &["record"], until.left());
-            let read = read.map_err(RequestError::unchanged)?;
+            let read = self.run_script_with(options, key, "look", &["record"]).map_err(RequestError::unchanged)?;
             let (now, stored) = read.read(Reply::record_fields)?;
             let before = read.read(|_| record::parse_job(key, &stored))?;
             let mut after = before.clone();
@@ -50,11 +47,11 @@ impl RedisStore {
             let expected = expected.collect::<Value>().to_string();
             let values = if has_effect { changes(&before, &after).to_string() } else { String::new() };
             // A rule without an effect is sent, too. Like each write, it removes ended leases, and fails on a replica.
-            let written = self.run_script_for(None, replicas, key, "set", &[&expected, &values], until.left())?;
+            let written = self.run_script_with(options, key, "set", &[&expected, &values])?;
             if !written.is("changed")? {
                 return Ok(has_effect);
             }
-            if until.left().is_zero() {
+            if options.until.left().is_zero() {
                 return Err(RequestError::Contended.unchanged());
             }
         }

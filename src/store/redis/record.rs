@@ -7,8 +7,8 @@ use serde_json::{Map, Value as Json, json};
 
 use super::error::{RequestError, ServerError};
 use super::reply::{Reply, invalid_record, text};
-use crate::model::{Holder, Key, Record, Timestamp, Waiter};
-use crate::store::Membership;
+use super::ring::Membership;
+use crate::model::{Event, Holder, Key, Record, Timestamp, Waiter};
 
 /// The fields of a job, by their names in the hash and in [`Record`]. Heartbeats and waiters must not change them.
 ///
@@ -217,8 +217,29 @@ fn parse_number(number: &str) -> Result<Json, RequestError> {
     number.parse::<u64>().map(Json::from).map_err(|_| invalid_record())
 }
 
+/// Returns the argument of `restore`: the fields of the record with its past, as the script stores them.
+pub(super) fn encode_past(record: &Record) -> String {
+    let event = |event: &Event| as_stored(json!(event));
+    let fields = [
+        ("success", record.last_success().map(event)),
+        ("scheduled_success", record.scheduled_success.as_deref().map(event)),
+        ("attempt", record.attempt.as_deref().map(event)),
+        ("starts", record.starts.as_ref().map(|starts| json!(starts))),
+        ("dismissed", record.dismissals().map(|dismissed| json!(dismissed))),
+        ("schedule", record.schedule.as_ref().map(|schedule| json!(schedule))),
+        // A holder may have been counted on other nodes already.
+        ("tally", record.tally().filter(|_| record.holders.is_empty()).map(|tally| as_stored(json!(tally)))),
+        ("owners", (!record.owners.is_empty() && record.holders.is_empty()).then(|| as_stored(json!(record.owners)))),
+        ("sequence", record.sequence.map(Json::from)),
+        ("fence", Some(record.fence.0.into())),
+        ("forgotten", record.forgotten.map(|forgotten| json!(forgotten))),
+    ];
+    let known = fields.into_iter().filter_map(|(name, value)| Some((name, value?.to_string())));
+    known.collect::<Json>().to_string()
+}
+
 /// Returns a value as the script stores it.
-pub(super) fn as_stored(value: Json) -> Json {
+fn as_stored(value: Json) -> Json {
     let field = |(name, value): (String, Json)| {
         let is_text = NUMBER_FIELDS.contains(&&*name) || JSON_FIELDS.contains(&&*name);
         (name, if is_text { value.to_string().into() } else { as_stored(value) })

@@ -8,10 +8,10 @@ use redis::Value;
 use super::address::Endpoint;
 use super::error::{RequestError, ServerError};
 use super::record::parse_holder;
+use super::ring::Membership;
 use crate::model::{
     BuildState, Decision, Fence, Grant, Holder, LAYOUT, Mode, Obstacle, Refusal, Released, Renewed, Timestamp, Unlocked,
 };
-use crate::store::Membership;
 
 /// The reply of a script: a status word, followed by its values.
 pub(super) struct Reply(Vec<Value>);
@@ -218,6 +218,19 @@ pub(super) fn must_persist(reply: &Value) -> bool {
         parts.first().and_then(text),
         Some("granted" | "until" | "queued" | "freed" | "left" | "cooling" | "removed" | "noted")
     )
+}
+
+/// Returns whether the server does not know the script, because it was restarted or has never seen it.
+pub(super) fn lacks_script(reply: &Value) -> bool {
+    matches!(reply, Value::ServerError(error) if error.code() == "NOSCRIPT")
+}
+
+/// Returns a reply, or fails if it is an error of the server.
+pub(super) fn accepted(reply: Value) -> Result<Value, RequestError> {
+    match reply {
+        Value::ServerError(error) => Err(error.into()),
+        reply => Ok(reply),
+    }
 }
 
 pub(super) fn text(value: &Value) -> Option<&str> {

@@ -3,11 +3,10 @@
 use redis::{Cmd, Value};
 
 use super::address::{Address, Endpoint, Servers};
-use super::cluster::{self, ClusterMap, MIN_TRY, Range, Redirection};
+use super::cluster::{self, ClusterMap, MIN_TRY, Range, Redirection, RoutedCommand};
 use super::error::RequestError;
 use super::fan_out::fan_out;
 use super::pool::{ConnectionPool, RequestOptions, is_refusal};
-use super::request::Request;
 use super::sentinel::MasterResolver;
 use crate::os::clock::BootInstant;
 
@@ -61,7 +60,11 @@ impl Router {
     }
 
     /// Sends a command, and returns the reply and the server that sent it.
-    pub(super) fn ask(&self, request: &Request, options: RequestOptions) -> Result<(Value, Endpoint), RequestError> {
+    pub(super) fn ask(
+        &self,
+        request: &RoutedCommand,
+        options: RequestOptions,
+    ) -> Result<(Value, Endpoint), RequestError> {
         match &self.topology {
             Topology::One(server) => self.ask_at(server, &request.command, options),
             Topology::Sentinel(resolver) => self
@@ -82,7 +85,7 @@ impl Router {
     /// Sends many commands that may be repeated, in one batch per server.
     ///
     /// Returns the indexes of the requests of each batch, with their replies or the error of the batch.
-    pub(super) fn ask_all(&self, requests: &[Request], until: BootInstant) -> Vec<(Vec<usize>, Answers)> {
+    pub(super) fn ask_all(&self, requests: &[RoutedCommand], until: BootInstant) -> Vec<(Vec<usize>, Answers)> {
         let options = RequestOptions::until(until);
         let batch =
             |indexes: &[usize]| indexes.iter().map(|index| requests[*index].command.clone()).collect::<Vec<_>>();
@@ -112,7 +115,7 @@ impl Router {
     pub(super) fn ask_all_at(
         &self,
         server: &Endpoint,
-        requests: &[Request],
+        requests: &[RoutedCommand],
         indexes: Vec<usize>,
         until: BootInstant,
     ) -> Vec<(Vec<usize>, Answers)> {
@@ -138,7 +141,7 @@ impl Router {
         std::iter::once((indexes, Ok((replies, server)))).chain(elsewhere).collect()
     }
 
-    fn ask_one(&self, requests: &[Request], index: usize, options: RequestOptions) -> (Vec<usize>, Answers) {
+    fn ask_one(&self, requests: &[RoutedCommand], index: usize, options: RequestOptions) -> (Vec<usize>, Answers) {
         let answer = self.ask(&requests[index], options);
         (vec![index], answer.map(|(reply, server)| (vec![reply], server)))
     }

@@ -1,12 +1,92 @@
-//! The text of the lock script, and its digest.
+//! Runs the operations of the lock script.
+
+use std::time::Duration;
+
+use redis::cmd;
+
+use super::RedisStore;
+use super::cluster::RoutedCommand;
+use super::error::RequestError;
+use super::pool::RequestOptions;
+use super::reply::{Reply, ScriptReply, lacks_script};
+use crate::model::{Key, LevelId};
+use crate::store::{Cx, lock};
 
 /// The script with the operations of `src/model/lock.rs`.
-pub(super) const LOCK_SCRIPT: &str = include_str!("lock.lua");
+const LOCK_SCRIPT: &str = include_str!("lock.lua");
 
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-pub(super) const LOCK_SCRIPT_SHA1: &str = "deb8e23374d3f2afd7aceaf80d7b9cfb9f543292";
+const LOCK_SCRIPT_SHA1: &str = "deb8e23374d3f2afd7aceaf80d7b9cfb9f543292";
+
+impl RedisStore {
+    /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.
+    ///
+    /// In a cluster, the operations `renew` and `look` have an alternative that uses only the record.
+    pub(super) fn script_request(&self, eval: &str, key: &Key, op: &str, args: &[&str]) -> RoutedCommand {
+        let clock = lock(&self.test_clock).map_or_else(String::new, |now| now.micros().to_string());
+        let slot = self.slot(key);
+        let mut parts: Vec<String> =
+            ["record", "queue", "waiters", "life", "events", "wake:"].map(|part| self.part_name(key, part)).into();
+        parts.extend([self.index_name(slot), self.in_use_name(slot)]);
+        if self.voter_stamp.is_some() {
+            parts.push(self.voter_name());
+        }
+        parts.extend(self.ring_stamp.as_ref().map(|_| self.ring_name()));
+        let stamped = self.ring_stamp.as_ref().map_or_else(|| op.to_owned(), |stamp| format!("{op} {stamp}"));
+        let command = |parts: &[String]| {
+            let mut command = cmd(eval);
+            command.arg(if eval == "EVAL" { LOCK_SCRIPT } else { LOCK_SCRIPT_SHA1 }).arg(parts.len()).arg(parts);
+            command.arg(&stamped).arg(&clock).arg(key.as_str()).arg(args);
+            command
+        };
+        let record_only = ["renew", "look"].contains(&op) && self.router.cluster().is_some();
+        RoutedCommand { slot, command: command(&parts), record_only: record_only.then(|| command(&parts[..1])) }
+    }
+
+    /// Returns the options of a write that counts only once the replicas of the URL have it.
+    pub(super) fn durable(&self, cx: Cx) -> RequestOptions {
+        RequestOptions { replicas: self.address.replicas, ..RequestOptions::until(self.deadline(cx)) }
+    }
+
+    /// Runs an operation on a key.
+    pub(super) fn run_script(&self, cx: Cx, key: &Key, op: &str, args: &[&str]) -> Result<ScriptReply, RequestError> {
+        self.run_script_with(RequestOptions::until(self.deadline(cx)), key, op, args)
+    }
+
+    /// Runs an operation on a key with these options.
+    pub(super) fn run_script_with(
+        &self,
+        options: RequestOptions,
+        key: &Key,
+        op: &str,
+        args: &[&str],
+    ) -> Result<ScriptReply, RequestError> {
+        let (mut reply, mut server) = self.router.ask(&self.script_request("EVALSHA", key, op, args), options)?;
+        if lacks_script(&reply) {
+            let options = RequestOptions { may_repeat: false, ..options };
+            (reply, server) = self.router.ask(&self.script_request("EVAL", key, op, args), options)?;
+        }
+        let reply = Reply::read(reply).map_err(|failure| failure.at_server(&server))?;
+        Ok(ScriptReply { reply, server })
+    }
+
+    /// Cancels the requests of this level that got no answer.
+    ///
+    /// The server may still read them later. So the cancellation follows on the same connection.
+    pub(super) fn cancel_unanswered(&self, key: &Key, level: LevelId, op: &str) {
+        for connection in self.router.pool.take_unanswered(level) {
+            let release = self.script_request("EVALSHA", key, op, &[&level.secret(), ""]);
+            connection.send_and_close(&release.command);
+        }
+    }
+}
+
+/// Returns a duration in microseconds as text, since Lua would round the number.
+pub(super) fn micros(span: Duration) -> String {
+    span.as_micros().to_string()
+}
 
 #[cfg(test)]
 mod tests {

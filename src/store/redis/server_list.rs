@@ -9,6 +9,7 @@ use std::fmt;
 use std::path::Path;
 
 use super::address::{Address, Endpoint, Servers};
+use super::ring::NodeList;
 use crate::secret::Secret;
 
 /// The servers in a URL.
@@ -73,11 +74,19 @@ impl ServerList {
         &self.addresses
     }
 
-    /// Returns the address of a former or future server of this store, with the credentials of the first one.
+    /// Returns the names of the servers.
+    pub(super) fn node_list(&self) -> NodeList {
+        let names: Vec<String> = self.addresses.iter().map(Address::name).collect();
+        NodeList::new(names.iter().map(String::as_str))
+    }
+
+    /// Returns the address of a server of this store. A former server has the credentials of the first one.
     ///
     /// Returns `None` if `name` is not `HOST:PORT`.
-    #[must_use]
-    pub fn other(&self, name: &str) -> Option<Address> {
+    pub(super) fn address_of(&self, name: &str) -> Option<Address> {
+        if let Some(listed) = self.addresses.iter().find(|address| address.name() == name) {
+            return Some(listed.clone());
+        }
         let (host, port) = name.rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let server = Endpoint::Tcp(host, port.parse().ok()?);
@@ -94,11 +103,9 @@ impl ServerList {
     /// Returns a text that identifies the store. It contains no password, and the order of the servers does not matter.
     #[must_use]
     pub fn identity(&self) -> String {
-        let mut names: Vec<String> = self.addresses.iter().map(Address::name).collect();
-        names.sort_unstable();
         let first = self.addresses.first().map_or_default(Address::identity);
         let path = first.splitn(4, '/').nth(3).unwrap_or_default();
-        format!("redis+{}://{}/{path}", self.kind, names.join(","))
+        format!("redis+{}://{}/{path}", self.kind, self.node_list())
     }
 }
 

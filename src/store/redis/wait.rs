@@ -1,21 +1,27 @@
-//! Waits until a key's record may have changed.
+//! Requests a key, and waits until its record may have changed.
 //!
 //! A waiter sleeps on its own list (`BLPOP`), at most until the next end of a lease that the record names.
 
 use std::time::Duration;
 
 use redis::{Value, cmd};
+use serde_json::json;
 
 use super::address::Endpoint;
-use super::cluster::{Redirection, disagreement};
+use super::cluster::{Redirection, RoutedCommand, disagreement};
 use super::error::RequestError;
-use super::pool::is_refusal;
-use super::reply::{self, QueuedReply};
-use super::request::Request;
+use super::pool::{RequestOptions, is_refusal};
+use super::reply::{self, AcquireReply, QueuedReply, Reply, ScriptReply, accepted};
+use super::script::micros;
 use super::{RedisStore, lock};
-use crate::model::{Key, LeaseId, LevelId, Timestamp};
+use crate::model::{AcquireRequest, Decision, Key, LeaseId, LevelId, Timestamp, WAITER_TTL, WaitMode};
 use crate::os::clock::BootInstant;
-use crate::store::WaitFor;
+use crate::store::{Cx, StoreError, WaitFor};
+
+/// The first time limit for a waiter's request if another server may take over.
+///
+/// A waiter that hangs on a frozen server would miss the offer of the new one. The limit grows if the servers are slow.
+pub(super) const WAITER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The default time to wait for messages to a holder.
 const HOLD_WAIT: Duration = Duration::from_secs(16);
@@ -62,7 +68,7 @@ pub(super) struct QueuePosition {
 }
 
 impl QueuePosition {
-    pub(super) fn new(queued: QueuedReply, heard: BootInstant, sign_ttl: Duration, grace: Duration) -> Self {
+    fn new(queued: QueuedReply, heard: BootInstant, sign_ttl: Duration, grace: Duration) -> Self {
         let QueuedReply { now, next_end, is_watcher } = queued;
         Self { clock: (now, heard), next_end, is_watcher, grace, last_sign: heard, sign_ttl }
     }
@@ -116,8 +122,59 @@ impl QueuePosition {
 }
 
 impl RedisStore {
+    /// Sends a request to acquire a key.
+    pub(super) fn request_key(
+        &self,
+        key: &Key,
+        request: &AcquireRequest,
+        within: Duration,
+    ) -> Result<ScriptReply, RequestError> {
+        let args = acquire_arguments(request, self.voter_stamp.as_deref());
+        let options = RequestOptions { level: Some(request.level), ..self.durable(Cx::within(within)) };
+        self.run_script_with(options, key, "acquire", &[&args])
+    }
+
+    /// Requests a key from a server that is no voter.
+    pub(super) fn request_alone(
+        &self,
+        key: &Key,
+        request: &AcquireRequest,
+        within: Duration,
+    ) -> Result<Decision, StoreError> {
+        let waits = request.wait_mode != WaitMode::None && self.router.has_failover();
+        let (sent, limit) = (BootInstant::now(), *lock(&self.waiter_timeout));
+        let reply = self.request_key(key, request, if waits { within.min(limit) } else { within });
+        let heard = BootInstant::now();
+        *lock(&self.waiter_timeout) = match &reply {
+            Ok(_) => WAITER_TIMEOUT.max(heard.since(sent) * 2),
+            Err(failure) if failure.is_timeout() => within.min(limit).max(WAITER_TIMEOUT) * 3 / 2,
+            Err(_) => limit,
+        };
+        let read = |reply: &Reply| Ok(self.record_answer(request, reply.acquire_result()?, heard));
+        reply.and_then(|reply| reply.read(read)).map_err(|failure| self.store_error(failure))
+    }
+
+    /// Stores the clock and the queue position of an answer that arrived at `heard`, and returns its result.
+    pub(super) fn record_answer(
+        &self,
+        request: &AcquireRequest,
+        AcquireReply { answer, clock, queued }: AcquireReply,
+        heard: BootInstant,
+    ) -> Decision {
+        self.store_clock(clock);
+        let mut positions = lock(&self.positions);
+        match queued {
+            Some(queued) => positions.insert(
+                request.level,
+                QueuePosition::new(queued, heard, sign_of_life_ttl(request), self.overdue_grace(request.level)),
+            ),
+            None => positions.remove(&request.level),
+        };
+        answer
+    }
+
     /// Returns how long a waiter leaves an overdue end to the watcher.
-    pub(super) fn overdue_grace(&self, level: LevelId) -> Duration {
+    fn overdue_grace(&self, level: LevelId) -> Duration {
         if !self.router.has_failover() {
             return OVERDUE_GRACE;
         }
@@ -193,7 +250,7 @@ impl RedisStore {
         sends_sign: bool,
     ) -> Result<bool, RequestError> {
         let slot = self.slot(key);
-        let request = |command| Request { slot, command, record_only: None };
+        let request = |command| RoutedCommand::new(slot, command);
         let mut requests = vec![request(cmd("HGET").arg(self.part_name(key, "record")).arg("next").take())];
         if sends_sign {
             let good_until = position.server_time_at(BootInstant::now()).after(position.sign_ttl).micros();
@@ -205,10 +262,7 @@ impl RedisStore {
         for (indexes, answers) in self.router.ask_all(&requests, BootInstant::now().after(self.timeout)) {
             let (answers, server) = answers?;
             for (index, reply) in indexes.into_iter().zip(answers) {
-                if let Value::ServerError(error) = reply {
-                    return Err(RequestError::from(error).at_server(&server));
-                }
-                replies[index] = reply;
+                replies[index] = accepted(reply).map_err(|failure| failure.at_server(&server))?;
             }
         }
         if sends_sign {
@@ -298,5 +352,39 @@ impl RedisStore {
         let reply = connection.ask_blocking(pop, span, grace)?;
         pool.keep(connection);
         Ok(reply)
+    }
+}
+
+/// Returns the arguments of `acquire`. In a quorum, the stamp of the server list belongs to them.
+fn acquire_arguments(request: &AcquireRequest, voter_stamp: Option<&str>) -> String {
+    let mut args = json!({
+        "lease": request.lease,
+        "level": request.level,
+        "mode": request.mode,
+        "ttl": micros(request.ttl.unwrap_or_default()),
+        "good_for": micros(sign_of_life_ttl(request)),
+        "min_hold": micros(request.min_hold),
+        "max_reentry": request.max_reentry,
+        "attended": request.attended,
+        "info": json!(request.info).to_string(),
+    });
+    if let Some(fence) = request.if_fence {
+        args["if_fence"] = fence.to_string().into();
+    }
+    if let Some(proposal) = request.proposal {
+        args["fence"] = proposal.fence.to_string().into();
+        args["again"] = proposal.again.into();
+        args["list"] = voter_stamp.into();
+    }
+    args.to_string()
+}
+
+/// Returns for how long an acquire request counts as a sign of life of the waiter.
+fn sign_of_life_ttl(request: &AcquireRequest) -> Duration {
+    match request.wait_mode {
+        WaitMode::None => Duration::ZERO,
+        // This store notices a dead waiter only by its silence.
+        WaitMode::Attended => WAITER_TTL,
+        WaitMode::SignOfLife(span) => span,
     }
 }

@@ -19,7 +19,7 @@ use crate::store::S3Backend;
 #[cfg(feature = "nfs")]
 use crate::store::nfs::NfsBackend;
 #[cfg(feature = "redis")]
-use crate::store::{Address, ErrorKind, Node, NodeList, Quorum, RedisStore, Ring, ServerList, Voter};
+use crate::store::redis::{RedisStore, quorum::Quorum, ring::Ring};
 use crate::store::{FileBackend, Store, StoreError, StoreUrl};
 
 /// The purpose for which a store is opened.
@@ -49,9 +49,9 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
         #[cfg(feature = "redis")]
         StoreUrl::Redis(address) => Arc::new(RedisStore::new(address, timeout).for_reading()),
         #[cfg(feature = "redis")]
-        StoreUrl::Ring(servers) => Arc::new(ring(servers, timeout)),
+        StoreUrl::Ring(servers) => Arc::new(Ring::open(servers, timeout)),
         #[cfg(feature = "redis")]
-        StoreUrl::Quorum(servers) => Arc::new(quorum(servers, timeout)),
+        StoreUrl::Quorum(servers) => Arc::new(Quorum::new(servers, timeout)),
         #[cfg(feature = "kubernetes")]
         StoreUrl::Kubernetes(address) => Arc::new(KubernetesBackend::new(address, timeout)),
         #[cfg(feature = "s3")]
@@ -73,34 +73,4 @@ pub fn open(url: &StoreUrl, mode: OpenMode, timeout: Duration) -> Result<Arc<dyn
 /// [`StoreError`] if the directory cannot be created or is not safe to use.
 pub fn open_guards(directory: &Path) -> Result<Arc<FileBackend>, StoreError> {
     Ok(Arc::new(FileBackend::guards(directory)?))
-}
-
-#[cfg(feature = "redis")]
-fn node_list(servers: &ServerList) -> NodeList {
-    let names: Vec<String> = servers.addresses().iter().map(Address::name).collect();
-    NodeList::new(names.iter().map(String::as_str))
-}
-
-#[cfg(feature = "redis")]
-fn quorum(servers: &ServerList, timeout: Duration) -> Quorum {
-    let stamp = node_list(servers).stamp();
-    let voter = |address| Arc::new(RedisStore::voter(address, &stamp, timeout)) as Arc<dyn Voter>;
-    Quorum::new(servers.addresses().iter().map(voter), servers.identity(), servers.to_string(), timeout)
-}
-
-#[cfg(feature = "redis")]
-fn ring(servers: &ServerList, timeout: Duration) -> Ring {
-    let list = node_list(servers);
-    let node = |address| Arc::new(RedisStore::node(address, Some(&list), timeout)) as Arc<dyn Node>;
-    let nodes = servers.addresses().iter().map(node).collect();
-    let all = servers.clone();
-    let connect = move |name: &str, timeout| {
-        let listed = all.addresses().iter().find(|address| address.name() == name).cloned();
-        let invalid = || {
-            StoreError::new(ErrorKind::Unfit, format_args!("'{name}' is not the address (HOST:PORT) of a ring node"))
-        };
-        let address = listed.or_else(|| all.other(name)).ok_or_else(invalid)?;
-        Ok(Arc::new(RedisStore::node(&address, None, timeout)) as Arc<dyn Node>)
-    };
-    Ring::new(servers.identity(), servers.to_string(), nodes, Box::new(connect), timeout)
 }

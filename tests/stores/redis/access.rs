@@ -163,8 +163,10 @@ fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
 
 #[test]
 fn the_acl_rule_contains_all_commands_of_the_scripts() {
-    let scripts =
-        [include_str!("../../../src/store/redis/lock.lua"), include_str!("../../../src/store/redis/membership.lua")];
+    let scripts = [
+        include_str!("../../../src/store/redis/lock.lua"),
+        include_str!("../../../src/store/redis/ring/membership.lua"),
+    ];
     let calls = scripts.iter().flat_map(|script| script.split("call('").skip(1));
     let commands: BTreeSet<String> = calls.filter_map(|rest| Some(rest.split_once('\'')?.0.to_lowercase())).collect();
     assert!(commands.len() > 20, "{commands:?}");

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dlock::model::{
     AcquireRequest, CommandExit, Fence, Key, MAX_CLOCK_SKEW, Proposal, Record, Timestamp, WAITER_TTL, WaitMode,
 };
-use dlock::store::{Address, Cx, RedisStore, Store, Voter};
+use dlock::store::{Address, Cx, RedisStore, Store};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 

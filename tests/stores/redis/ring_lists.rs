@@ -10,10 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use dlock::model::{AcquireRequest, CommandExit, Decision, Key, LeaseId, LevelId, Record, Released, Timestamp};
+use dlock::store::ring::{KeyHistory, Membership, Node, NodeList, Outcome, Ring, Step, StepReply};
 use dlock::store::{
-    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, KeyHistory, Membership, Node,
-    NodeList, Observer, Outcome, Page, Query, RedisStore, Renewal, Ring, Scope, SetupOutcome, Step, StepReply, Store,
-    StoreError, StoreInfo, WaitFor,
+    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query,
+    RedisStore, Renewal, Scope, SetupOutcome, Store, StoreError, StoreInfo, WaitFor,
 };
 
 use crate::support::calls::Calls as _;
@@ -62,7 +62,6 @@ const CLOCK_OFFSETS: [i64; 5] = [0, -4, 3, -2, 5];
 /// Other clients can take over a change from a killed client at once, instead of waiting until it has been silent for a
 /// while.
 struct MortalNode {
-    name: &'static str,
     info: StoreInfo,
     ahead: i64,
     node: RedisStore,
@@ -80,13 +79,9 @@ impl MortalNode {
 }
 
 impl Node for MortalNode {
-    fn name(&self) -> &str {
-        self.name
-    }
-
     fn step(&self, step: Step) -> Result<StepReply, StoreError> {
         let step = match step {
-            Step::Close(by, list, _) => Step::Close(by, list, Duration::ZERO),
+            Step::Close { by, list, .. } => Step::Close { by, list, timeout: Duration::ZERO },
             step => step,
         };
         if self.lifetime.pauses {
@@ -98,7 +93,7 @@ impl Node for MortalNode {
             return Err(killed());
         }
         let mut reply = self.node.step(step)?;
-        if let Some(since) = reply.roll.0.get_mut("since") {
+        if let Some(since) = reply.membership.0.get_mut("since") {
             *since = "0".into();
         }
         if left == 0 { Err(killed()) } else { Ok(reply) }
@@ -110,6 +105,10 @@ impl Node for MortalNode {
 
     fn adopt(&self, by: &str, past: &[KeyHistory]) -> Result<Outcome, StoreError> {
         self.node.adopt(by, past)
+    }
+
+    fn retire(&self, keys: &[Key]) -> Result<(), StoreError> {
+        self.node.retire(keys)
     }
 }
 
@@ -195,7 +194,6 @@ impl TestRing {
         let url = format!("{}/{db}?prefix={}", self.url, self.prefix);
         let address = Address::parse(&url, "/".as_ref()).expect("a URL");
         MortalNode {
-            name: NAMES[db],
             info: StoreInfo { identity: url.clone(), name: name.into(), capabilities: Capabilities::OF_SERVER },
             ahead: CLOCK_OFFSETS[db],
             node: RedisStore::node(&address, list, WITHIN),
@@ -207,7 +205,7 @@ impl TestRing {
     fn ring(&self, letters: &str, lifetime: &Arc<Lifetime>) -> Ring {
         let list = list(letters);
         let nodes =
-            list.names().map(|name| Arc::new(self.node(name, Some(&list), lifetime)) as Arc<dyn Node>).collect();
+            list.names().map(|name| (name.to_owned(), Arc::new(self.node(name, Some(&list), lifetime)) as _)).collect();
         let (test_ring, lifetime) = (self.clone(), Arc::clone(lifetime));
         let connect = move |name: &str, _| Ok(Arc::new(test_ring.node(name, None, &lifetime)) as Arc<dyn Node>);
         Ring::new(letters.into(), letters.into(), nodes, Box::new(connect), WITHIN)
@@ -217,7 +215,7 @@ impl TestRing {
     fn memberships(&self) -> BTreeMap<&'static str, Membership> {
         let look = |name: &&'static str| {
             let node = self.node(name, None, &Lifetime::long());
-            (*name, node.node.step(Step::Look).expect("the server is there").roll)
+            (*name, node.node.step(Step::Look).expect("the server is there").membership)
         };
         NAMES.iter().map(look).collect()
     }
@@ -226,9 +224,9 @@ impl TestRing {
     #[track_caller]
     fn is_sound(&self, when: &str) {
         let memberships = self.memberships();
-        for (name, roll) in &memberships {
-            let Some(stamp) = roll.open() else { continue };
-            let list = roll.list().expect("it is open");
+        for (name, membership) in &memberships {
+            let Some(stamp) = membership.open() else { continue };
+            let list = membership.list().expect("it is open");
             for other in list.names() {
                 let carries = memberships[other].list().is_some_and(|list| list.stamp() == stamp);
                 assert!(
@@ -267,7 +265,7 @@ fn take(ring: &Ring, key: &Key) -> Option<(LevelId, u64)> {
 fn grants_all_keys(ring: &Ring) {
     for number in 0..KEYS {
         let key = key(number);
-        let (level, _) = take(ring, &key).unwrap_or_else(|| panic!("{key} of {ring:?}"));
+        let (level, _) = take(ring, &key).unwrap_or_else(|| panic!("{key} of {}", ring.info().name));
         assert_eq!(ring.release(Cx::within(WITHIN), &key, level, None).expect("it is there"), Released::Freed);
     }
 }

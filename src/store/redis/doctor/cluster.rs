@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use redis::{Value, cmd};
 
+use super::nodes::each_once;
 use super::server::{ServerInfo, parse_lines};
-use super::{MIN_VOTERS, count, distinct, each_once, is_replaced_too_late, span};
+use super::{MIN_VOTERS, count, distinct, is_replaced_too_late, span};
 use crate::codes::FindingId;
 use crate::os::clock::BootInstant;
 use crate::store::ErrorKind;
@@ -15,8 +16,8 @@ use crate::store::redis::address::Endpoint;
 use crate::store::redis::cluster::{self, ClusterMap, Range};
 use crate::store::redis::error::{RequestError, server_message};
 use crate::store::redis::fan_out::fan_out;
+use crate::store::redis::names::SLOTS;
 use crate::store::redis::pool::RequestOptions;
-use crate::store::redis::slot::SLOTS;
 use crate::store::redis::{RedisStore, reply};
 
 /// A master, one of its slots, and those of its replicas that are not known to be down.
@@ -145,16 +146,16 @@ fn has_few_masters(masters: usize) -> Option<Finding> {
 }
 
 fn lack_replicas(masters: &[Master]) -> Option<Finding> {
-    let record_only: Vec<String> =
+    let alone: Vec<String> =
         masters.iter().filter(|master| master.replicas.is_empty()).map(|master| master.endpoint.to_string()).collect();
-    let many = match record_only.len() {
+    let many = match alone.len() {
         0 => return None,
         1 => "the master at",
         _ => "each of the masters at",
     };
     Some(Finding::warning(
         FindingId::NoReplica,
-        format!("{many} {} has no replica that is up", record_only.join(", ")),
+        format!("{many} {} has no replica that is up", alone.join(", ")),
         "if a master without a replica dies, its leases are lost, and its keys stay unavailable",
         "add a replica of each master, on another machine than the master",
     ))

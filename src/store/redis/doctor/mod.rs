@@ -5,7 +5,6 @@
 
 mod clocks;
 mod cluster;
-mod foreign_keys;
 pub(super) mod nodes;
 mod sentinel;
 mod server;
@@ -18,7 +17,6 @@ use super::cluster::no_nodes;
 use super::error::RequestError;
 use crate::codes::FindingId;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::redis::doctor::nodes::each_once;
 
 /// The time after a master counts as dead: about two seconds to elect a new one, and two for a holder to find it.
 const FAILOVER_TIME: Duration = Duration::from_secs(4);

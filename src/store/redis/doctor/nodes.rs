@@ -3,18 +3,17 @@
 use std::io;
 use std::time::Duration;
 
+use super::clocks::{ClockReading, clock_difference, read_clock};
 use crate::codes::FindingId;
-use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::redis::clock_reading::ClockReading;
 use crate::store::redis::fan_out::fan_out;
-use crate::store::{Cx, ErrorKind, Store, StoreError};
+use crate::store::{ErrorKind, Store, StoreError};
 
 /// Examines all stores in parallel. `impact` says what it means for locks if one of them does not answer.
 ///
 /// # Errors
 /// [`StoreError`] if none of them can be used.
-pub(in crate::store) fn examine(
+pub(in crate::store::redis) fn examine(
     stores: &[&dyn Store],
     silence: Duration,
     impact: &str,
@@ -48,13 +47,6 @@ pub(in crate::store) fn examine(
     Ok(found)
 }
 
-fn read_clock(store: &dyn Store) -> Result<ClockReading, StoreError> {
-    // The first request may have to open a connection, so only the second one is timed.
-    store.clock(Cx::default())?;
-    let asked = BootInstant::now();
-    Ok(ClockReading::new(asked, store.clock(Cx::default())?))
-}
-
 /// The facts that are listed for each server if they differ.
 const LISTED_FACTS: [&str; 3] = ["version", "memory", "persistence"];
 
@@ -70,20 +62,6 @@ fn merge_facts(found: &mut Diagnosis, answered: &[(String, ClockReading, Diagnos
             found.know(name, all.join("; "));
         }
     }
-}
-
-/// Returns a finding if the earliest and the latest clock are too far apart.
-fn clock_difference(clocks: &[(&str, ClockReading)]) -> Option<Finding> {
-    let (late, behind) = clocks.iter().min_by_key(|(_, reading)| reading.rank())?;
-    let (early, ahead) = clocks.iter().max_by_key(|(_, reading)| reading.rank())?;
-    let (difference, _) = ahead.difference(*behind)?;
-    Some(Finding::warning(
-        FindingId::ClocksApart,
-        format!("the clock of {early} is {} ahead of that of {late}", humantime::format_duration(difference)),
-        "leases end by the clocks of the nodes, and fencing tokens contain these clocks: a check of the tokens may \
-         reject a newer holder as stale",
-        "synchronize the clocks of all machines with NTP (chrony, systemd-timesyncd)",
-    ))
 }
 
 /// Returns a finding for each server that has a second name.
@@ -105,7 +83,7 @@ fn repeated_servers(answered: &[(String, ClockReading, Diagnosis)]) -> Vec<Findi
 /// Merges the findings of several servers.
 ///
 /// A finding that all servers share is listed once. The others begin with the names of the servers.
-pub(in crate::store) fn each_once(found: Vec<(String, Vec<Finding>)>) -> Vec<Finding> {
+pub(super) fn each_once(found: Vec<(String, Vec<Finding>)>) -> Vec<Finding> {
     let all = found.len();
     let mut merged: Vec<(Finding, Vec<String>)> = Vec::new();
     for (name, findings) in found {

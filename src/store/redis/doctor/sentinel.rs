@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use redis::Value;
 
-use super::{MIN_VOTERS, distinct, each_once, is_replaced_too_late, span};
+use super::nodes::each_once;
+use super::{MIN_VOTERS, distinct, is_replaced_too_late, span};
 use crate::codes::FindingId;
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::{Diagnosis, Finding};

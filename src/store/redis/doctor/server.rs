@@ -1,4 +1,4 @@
-//! Checks a single server by its replies to `INFO` and `CONFIG GET`.
+//! Checks a single server: its replies to `INFO` and `CONFIG GET`, who may connect, and who else uses its database.
 
 use std::collections::HashMap;
 
@@ -25,6 +25,18 @@ const TWO_MASTERS: &str = "a master that is cut off from its replicas continues 
 /// The settings to read.
 const SETTINGS: [&str; 5] =
     ["appendfsync", "no-appendfsync-on-rewrite", "save", "cluster-node-timeout", "cluster-require-full-coverage"];
+
+/// How many keys a server looks at for one `SCAN`. That takes it about a millisecond.
+const KEYS_PER_SCAN: usize = 1000;
+
+/// The most calls of `SCAN`, whatever the size of the database.
+const MAX_SCANS: usize = 5;
+
+/// The parts that a store has once, or once for each slot of a cluster.
+const STORE_PARTS: [&str; 4] = ["index", "in_use", "node", "ring"];
+
+/// The parts that a store has for each key, besides the lists `wake:…`.
+const KEY_PARTS: [&str; 5] = ["record", "queue", "waiters", "life", "events"];
 
 /// What a server reports about itself.
 pub(super) struct ServerInfo {
@@ -110,11 +122,7 @@ impl RedisStore {
     }
 
     /// Sends commands that the server may refuse. In that case, the inner result has the text of its error.
-    pub(super) fn ask_about(
-        &self,
-        server: &Endpoint,
-        commands: &[Cmd],
-    ) -> Result<Result<Vec<Value>, String>, RequestError> {
+    fn ask_about(&self, server: &Endpoint, commands: &[Cmd]) -> Result<Result<Vec<Value>, String>, RequestError> {
         let until = BootInstant::now().after(self.timeout);
         let (replies, _) = self.router.ask_many_at(server, commands, RequestOptions::until(until))?;
         let refusal = replies.iter().find_map(|reply| match reply {
@@ -122,6 +130,32 @@ impl RedisStore {
             _ => None,
         });
         Ok(refusal.map_or(Ok(replies), Err))
+    }
+
+    /// Returns a finding if a sample of the database has a key of another program. It names none of them.
+    fn check_foreign_keys(&self, server: &Endpoint) -> Option<Finding> {
+        // A proxy may close the connection at a command that it lacks. Locks need no `SCAN`.
+        let found = self.has_foreign_keys(server).inspect_err(|failure| log::debug!("{failure:?}"));
+        found.unwrap_or(false).then(shared_database)
+    }
+
+    fn has_foreign_keys(&self, server: &Endpoint) -> Result<bool, RequestError> {
+        let mut cursor = "0".to_owned();
+        for _ in 0..MAX_SCANS {
+            let scan = cmd("SCAN").arg(&cursor).arg("COUNT").arg(KEYS_PER_SCAN).take();
+            // A user with only the rights that dlock needs may not scan.
+            let Ok(replies) = self.ask_about(server, &[scan])? else { return Ok(false) };
+            let [Value::Array(page)] = &replies[..] else { return Err(RequestError::Protocol) };
+            let [next, Value::Array(names)] = &page[..] else { return Err(RequestError::Protocol) };
+            if !names.iter().all(|name| reply::text(name).is_some_and(|name| is_of_dlock(name, &self.address.prefix))) {
+                return Ok(true);
+            }
+            reply::text(next).ok_or(RequestError::Protocol)?.clone_into(&mut cursor);
+            if cursor == "0" {
+                break;
+            }
+        }
+        Ok(false)
     }
 
     /// Returns a finding if anyone on the network can read the leases.
@@ -427,4 +461,39 @@ fn exempts_scripts_from_replicas(info: &ServerInfo) -> Option<Finding> {
             "upgrade to Redis 6.2.7 or later, or add '?wait_replicas=1' to the URL",
         )
     })
+}
+
+/// Returns whether a name has this store's `prefix`, or the form that any store of dlock gives its names.
+fn is_of_dlock(name: &str, prefix: &str) -> bool {
+    let is_own = name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with(':'));
+    let is_of_key = |(_, part): (&str, &str)| KEY_PARTS.contains(&part) || part.starts_with("wake:");
+    let without_slot = name.split_once(":{").map_or(name, |(start, _)| start);
+    let is_of_store = without_slot.rsplit_once(':').is_some_and(|(_, part)| STORE_PARTS.contains(&part));
+    is_own || is_of_store || name.split_once("}:").is_some_and(is_of_key)
+}
+
+fn shared_database() -> Finding {
+    Finding::note(
+        FindingId::ForeignKeys,
+        "the database has keys of another program, and the store has no id",
+        "if that program empties the database, as many do at a deployment, dlock takes it for a new store: held keys are \
+         free, and finished jobs run again",
+        "give dlock a database or a server of its own; or run 'dlock setup' and put its id into DLOCK_STORE_ID, so that \
+         runs fail after such a loss",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_of_dlock;
+
+    #[test]
+    fn the_names_of_other_stores_are_not_foreign() {
+        for name in ["p:new", "a:b:{k:1}:record", "a:{k}:wake:end:1", "a:index", "a:in_use:{3x}", "a:node", "a:ring"] {
+            assert!(is_of_dlock(name, "p"), "{name}");
+        }
+        for name in ["page", "index", "cache:1", "bull:{mail}:wait", "user:{7}", ":1:views"] {
+            assert!(!is_of_dlock(name, "p"), "{name}");
+        }
+    }
 }

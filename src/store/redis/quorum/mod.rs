@@ -5,38 +5,35 @@
 //! rising fences, like an acceptor of Paxos (L. Lamport, 1998) to rising ballots. Two majorities have a node in
 //! common, so later leases have higher fences, even if nodes lose some of them.
 
-mod error;
-mod forget;
+mod lease;
 mod merge;
 mod node;
 mod past;
 mod pauses;
 mod propose;
-mod release;
 mod tally;
 mod voter;
 mod wait;
 
 use std::collections::{HashMap, HashSet};
-use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use self::node::{Node, Round, timeout_errors};
+use self::node::Node;
 use self::tally::majority;
-pub use self::voter::{NodeUptime, Origin, Vote, Voter};
-
 use super::doctor::nodes;
-use super::joint_observer::Observers;
+use super::watch::JointObserver;
+use super::{RedisStore, ServerList};
 use crate::model::{
     AcquireRequest, CommandExit, Decision, Holder, JobNote, Key, LevelId, Mode, Record, Refusal, RefusedRun, Released,
-    Renewed, SkipReason, Terms, Timestamp, Unlocked,
+    SkipReason, Terms, Timestamp, Unlocked,
 };
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::{
-    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal,
-    Scope, SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
+    Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal, Scope,
+    SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
 };
 
 /// Once a majority has answered, the other nodes get as long again, and this much more.
@@ -46,19 +43,19 @@ const GRACE: Duration = Duration::from_millis(20);
 const SEND_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A store that keeps each lease on a majority of its nodes.
-pub struct Quorum {
+pub(in crate::store) struct Quorum {
     nodes: Vec<Node>,
     info: StoreInfo,
     /// The limit for operations that have no timeout of their own.
     timeout: Duration,
-    state: Mutex<State>,
+    levels: Mutex<Levels>,
     /// The nodes that have answered a vote on a level, and therefore may store something about it.
     voted: Arc<Mutex<HashSet<(usize, LevelId)>>>,
 }
 
 /// What is known of the levels that this process has asked for.
 #[derive(Default)]
-struct State {
+struct Levels {
     /// Levels that were released. A late request must not acquire them again.
     ended: HashSet<LevelId>,
     /// Levels that were requested with a build number, and their terms.
@@ -71,27 +68,32 @@ struct State {
 }
 
 impl Quorum {
-    /// Creates a quorum of these nodes. `timeout` limits operations that have no timeout of their own.
-    #[must_use]
-    pub fn new(
-        nodes: impl IntoIterator<Item = Arc<dyn Voter>>,
-        identity: String,
-        name: String,
-        timeout: Duration,
-    ) -> Self {
-        let nodes = nodes.into_iter().map(Node::new).collect();
+    /// Returns the quorum of these servers. `timeout` limits operations that have no timeout of their own.
+    pub(in crate::store) fn new(servers: &ServerList, timeout: Duration) -> Self {
+        let stamp = servers.node_list().stamp();
+        let node = |address| Node::new(RedisStore::voter(address, &stamp, timeout));
         let capabilities = Capabilities { shared: false, slots: false, fifo: false, ..Capabilities::OF_SERVER };
         Self {
-            nodes,
-            info: StoreInfo { identity, name, capabilities },
+            nodes: servers.addresses().iter().map(node).collect(),
+            info: StoreInfo { identity: servers.identity(), name: servers.to_string(), capabilities },
             timeout,
-            state: Mutex::default(),
+            levels: Mutex::default(),
             voted: Arc::default(),
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+    fn levels(&self) -> MutexGuard<'_, Levels> {
+        lock(&self.levels)
+    }
+
+    /// Returns the indexes of all nodes.
+    fn all(&self) -> Range<usize> {
+        0..self.nodes.len()
+    }
+
+    /// Returns the number of nodes that a majority can do without.
+    fn minority(&self) -> usize {
+        self.nodes.len() - self.majority()
     }
 
     fn majority(&self) -> usize {
@@ -103,52 +105,10 @@ impl Quorum {
         cx.or_timeout(self.timeout).time_left()
     }
 
-    /// Sends a request to all nodes.
-    fn ask_all<T: Send + 'static>(
-        &self,
-        until: BootInstant,
-        ask: impl Fn(&dyn Voter, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
-    ) -> Round<T> {
-        Round::begin(&self.nodes, 0..self.nodes.len(), until, ask)
-    }
-
-    /// Sends a request to all nodes and returns their answers, with the index of each node.
-    ///
-    /// Once a majority has answered, the others get only a little more time.
-    ///
-    /// # Errors
-    /// [`StoreError`] if no majority answers.
-    fn gather<T: Send + 'static>(
-        &self,
-        cx: Cx,
-        ask: impl Fn(&dyn Voter, Duration) -> Result<T, StoreError> + Send + Sync + 'static,
-    ) -> Result<Vec<(usize, T)>, StoreError> {
-        let began = BootInstant::now();
-        let mut until = began.after(self.time_left(cx));
-        let mut round = self.ask_all(until, ask);
-        let (mut answers, mut errors) = (Vec::new(), Vec::new());
-        while let Some((index, answer)) = round.next(until) {
-            match answer {
-                Ok(answer) => answers.push((index, answer)),
-                Err(error) => errors.push((index, error)),
-            }
-            if answers.len() == self.majority() {
-                let took = BootInstant::now().since(began);
-                until = until.min(BootInstant::now().after(took + GRACE));
-            }
-        }
-        if answers.len() < self.majority() {
-            errors.extend(timeout_errors(&self.nodes, &round.silent));
-            return Err(self.majority_error(errors));
-        }
-        answers.sort_unstable_by_key(|(index, _)| *index);
-        Ok(answers)
-    }
-
     /// Sends an edit to all nodes, and returns the answers of at least a majority.
     fn edit_all(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Vec<Edited>, StoreError> {
         let (key, edit, has_timeout) = (key.clone(), edit.clone(), cx.timeout.is_some());
-        let send = move |node: &dyn Voter, left| {
+        let send = move |node: &RedisStore, left| {
             node.edit(if has_timeout { Cx::within(left) } else { Cx::default() }, &key, &edit)
         };
         Ok(self.gather(cx, send)?.into_iter().map(|(_, edited)| edited).collect())
@@ -162,19 +122,21 @@ impl Quorum {
     /// Returns the merged records of several keys.
     fn inspect_all(&self, cx: Cx, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         let asked = keys.to_vec();
-        let mut records = self.gather(cx, move |node, _| node.read(Cx::default(), Query::Records(&asked)))?;
+        let mut records = self.gather(cx, move |node, _| node.inspect_keys(Cx::default(), &asked))?;
         records.extend(self.read_slow_nodes(cx, keys, &records));
         let mut columns: Vec<_> = records.into_iter().map(|(index, records)| (index, records.into_iter())).collect();
         let row = |key| {
-            let row = columns.iter_mut().filter_map(|(index, records)| Some((*index, records.next()?)));
-            let (records, errors): (Vec<_>, Vec<_>) = row.partition(|(_, record)| record.is_ok());
-            if records.len() < self.majority() {
-                return Err(self.majority_error(
-                    errors.into_iter().filter_map(|(index, error)| Some((index, error.err()?))).collect(),
-                ));
+            let (mut records, mut errors) = (Vec::new(), Vec::new());
+            for (index, column) in &mut columns {
+                match column.next() {
+                    Some(Ok(record)) => records.push((*index, record)),
+                    Some(Err(error)) => errors.push((*index, error)),
+                    None => {}
+                }
             }
-            let records: Vec<_> =
-                records.into_iter().filter_map(|(index, record)| Some((index, record.ok()?))).collect();
+            if records.len() < self.majority() {
+                return Err(self.majority_error(errors));
+            }
             Ok(self.merge(cx, key, &records))
         };
         Ok(keys.iter().map(row).collect())
@@ -183,7 +145,7 @@ impl Quorum {
     /// Returns the records of a key on the nodes that answer.
     fn read_nodes(&self, cx: Cx, key: &Key) -> Result<Vec<(usize, Option<Record>)>, StoreError> {
         let key = key.clone();
-        self.gather(cx, move |node, _| (node as &dyn Store).inspect(&key))
+        self.gather(cx, move |node, _| node.inspect(Cx::default(), &key))
     }
 
     /// Corrects the nodes that lack the reason for which a run was refused.
@@ -237,57 +199,16 @@ impl Quorum {
         }
         Some(merged)
     }
-
-    /// Re-enters a lease on all nodes that have it, for a request that starts no command.
-    fn reenter(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
-        let until = BootInstant::now().after(within);
-        let (key, request) = (key.clone(), ask.clone());
-        let mut round = self.ask_all(until, move |node, within| node.acquire(Cx::within(within), &key, &request));
-        let (mut grants, mut refusals, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-        while let Some((index, answer)) = round.next(until) {
-            match answer {
-                Ok(Decision::Granted { grant, .. }) => grants.push(grant),
-                Ok(Decision::Refused(refusal)) => refusals.push(refusal),
-                Ok(_) => refusals.push(Refusal::Lost),
-                Err(error) => errors.push((index, error)),
-            }
-            if grants.len() == self.majority() {
-                return Ok(Decision::Granted { grant: grants[0], slot: None });
-            }
-        }
-        errors.extend(timeout_errors(&self.nodes, &round.silent));
-        match refusals.first() {
-            // A node that lost its data reports the lease as lost. Any other refusal tells more.
-            Some(first) if refusals.len() > self.nodes.len() - self.majority() => {
-                let other = refusals.iter().find(|refusal| **refusal != Refusal::Lost);
-                Ok(Decision::Refused(*other.unwrap_or(first)))
-            }
-            _ => Err(self.majority_error(errors)),
-        }
-    }
-}
-
-impl fmt::Debug for Quorum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Quorum").field("identity", &self.info.identity).finish_non_exhaustive()
-    }
 }
 
 impl Connections for Quorum {
     fn now(&self) -> Timestamp {
-        merge::median(
-            self.nodes.iter().map(|node| node.store.connections().now()).filter(|now| *now != Timestamp::default()),
-        )
+        let clocks = self.nodes.iter().map(|node| node.store.now());
+        merge::median(clocks.filter(|now| *now != Timestamp::default()))
     }
 
     fn use_credentials(&self, url: &StoreUrl) {
-        let StoreUrl::Quorum(servers) = url else { return };
-        for node in &self.nodes {
-            let is_this = |address: &&Address| address.identity() == node.store.info().identity;
-            if let Some(address) = servers.addresses().iter().find(is_this) {
-                node.store.connections().use_credentials(&StoreUrl::Redis(Box::new(address.clone())));
-            }
-        }
+        self.nodes.iter().for_each(|node| node.store.use_credentials(url));
     }
 
     fn reconnect(&self) {
@@ -308,7 +229,7 @@ impl Store for Quorum {
     fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
         let (terms, within) = (request.terms(), self.time_left(cx));
         if terms.sequence.is_some() {
-            self.state().builds.insert(request.level, terms.clone());
+            self.levels().builds.insert(request.level, terms.clone());
         }
         // A run inside a lease excludes other runs, like the holder of a lease.
         let is_exclusive = request.level == request.lease || terms.is_inner_run();
@@ -318,34 +239,8 @@ impl Store for Quorum {
 
     fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
         let counts_from = BootInstant::now();
-        let mut until = counts_from.after(self.time_left(cx));
-        let asked = key.clone();
-        let mut round = self.ask_all(until, move |node, within| node.renew(Cx::within(within), &asked, level, ttl));
-        let (mut renewed, mut lost, mut errors) = (Vec::new(), Vec::new(), Vec::new());
-        while let Some((index, answer)) = round.next(until) {
-            match answer.map(|renewal| renewal.result) {
-                Ok(Renewed::Until(until)) => renewed.push(until),
-                Ok(Renewed::Revoked) => return Ok(Renewal { result: Renewed::Revoked, counts_from }),
-                Ok(Renewed::NotYours) => lost.push(index),
-                Err(error) => errors.push((index, error)),
-            }
-            if lost.len() > self.nodes.len() - self.majority() {
-                return Ok(Renewal { result: Renewed::NotYours, counts_from });
-            }
-            if renewed.len() == self.majority() {
-                // The lease is renewed. Wait a little to learn which nodes have lost it.
-                until = until.min(BootInstant::now().after(GRACE));
-            }
-        }
-        if renewed.len() < self.majority() {
-            errors.extend(timeout_errors(&self.nodes, &round.silent));
-            return Err(self.majority_error(errors));
-        }
-        if !lost.is_empty() {
-            self.state().nodes_with_pauses.retain(|index| !lost.contains(index));
-            self.restore(key, level, ttl, &lost);
-        }
-        Ok(Renewal { result: Renewed::Until(renewed.into_iter().min().flatten()), counts_from })
+        let result = self.renew_on_all(key, level, ttl, self.time_left(cx))?;
+        Ok(Renewal { result, counts_from })
     }
 
     fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
@@ -413,7 +308,7 @@ impl Store for Quorum {
         let observers = self.gather(Cx::default(), move |node, _| node.observe(key.as_ref()))?;
         let observers: Vec<_> = observers.into_iter().map(|(_, observer)| observer).collect();
         let tolerated = observers.len() - self.majority();
-        let all = Observers::new(observers, tolerated);
+        let all = JointObserver::new(observers, tolerated);
         Ok(Box::new(all.map_err(|error| StoreError::new(ErrorKind::Os, format!("cannot start a thread: {error}")))?))
     }
 

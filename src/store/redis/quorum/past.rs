@@ -1,15 +1,14 @@
 //! Keeps the past of a key on all nodes: its successes, its schedule, its attempts, its month, its owners and its build number.
 //!
 //! Like a pause, the past has no heartbeat that would bring it to a new node. So each client that reads a record completes
-//! the nodes that lack a part of it.
+//! the nodes that lack a part of it, or have missed its removal.
 
 use std::time::Duration;
 
-use super::Quorum;
-use super::node::{Round, timeout_errors};
+use super::{Quorum, SEND_TIMEOUT};
 use crate::model::{CommandExit, Event, Key, LevelId, Record, Terms};
 use crate::os::clock::BootInstant;
-use crate::store::{Cx, Edit, Inspected, Query, Store, StoreError};
+use crate::store::{Cx, Edit, Inspected, Store as _};
 
 /// How long a node may take to be read or completed, after the majority has answered.
 const SLOW_NODE: Duration = Duration::from_secs(2);
@@ -23,31 +22,10 @@ impl Quorum {
     /// A run calls this at its end, if it has added to the past of its key or was left out because of it.
     pub(super) fn complete_all_nodes(&self, cx: Cx, key: &Key) {
         let (asked, until) = (key.clone(), BootInstant::now().after(cx.shorten(ALL_NODES)));
-        let mut round = self.ask_all(until, move |node, _| (node as &dyn Store).inspect(&asked));
-        let answers = std::iter::from_fn(|| round.next(until));
-        let records: Vec<_> = answers.filter_map(|(index, record)| Some((index, record.ok()?))).collect();
+        let records = self.ask(self.all(), until, move |node, _| node.inspect(Cx::default(), &asked)).finish();
         if records.len() >= self.majority() {
             self.merge(cx, key, &records);
         }
-    }
-
-    /// Notes the start of an attempt on all nodes, and returns whether a majority has taken it.
-    pub(super) fn note_start(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<bool, StoreError> {
-        let (key, edit, until) = (key.clone(), edit.clone(), BootInstant::now().after(self.time_left(cx)));
-        let mut round = self.ask_all(until, move |node, within| node.edit(Cx::within(within), &key, &edit));
-        let (mut noted, mut lost, mut errors) = (0, 0, Vec::new());
-        while let Some((index, answer)) = round.next(until) {
-            match answer.map(|edited| edited.has_effect) {
-                Ok(true) => noted += 1,
-                Ok(false) => lost += 1,
-                Err(error) => errors.push((index, error)),
-            }
-            if noted == self.majority() || lost > self.nodes.len() - self.majority() {
-                return Ok(noted == self.majority());
-            }
-        }
-        errors.extend(timeout_errors(&self.nodes, &round.silent));
-        Err(self.majority_error(errors))
     }
 
     /// Reads keys on the nodes that were too slow to be among those `seen`, if a key has a past that runs depend on.
@@ -66,12 +44,10 @@ impl Quorum {
         if !seen.iter().flat_map(|(_, records)| records).flatten().flatten().any(is_needed) {
             return Vec::new();
         }
-        let slow = (0..self.nodes.len()).filter(|index| seen.iter().all(|(other, _)| other != index));
+        let slow = self.all().filter(|index| seen.iter().all(|(other, _)| other != index));
         let (keys, until) = (keys.to_vec(), BootInstant::now().after(cx.shorten(SLOW_NODE)));
-        let mut round =
-            Round::begin(&self.nodes, slow, until, move |node, _| node.read(Cx::default(), Query::Records(&keys)));
         // A node that is down cannot be completed now.
-        std::iter::from_fn(|| round.next(until)).filter_map(|(index, records)| Some((index, records.ok()?))).collect()
+        self.ask(slow, until, move |node, _| node.inspect_keys(Cx::default(), &keys)).finish()
     }
 
     /// Gives the past in the `merged` record to the nodes that lack a part of it.
@@ -84,21 +60,38 @@ impl Quorum {
         let behind = seen.iter().filter(|(_, own)| lacks(own.as_ref().unwrap_or(&blank), &past));
         let behind: Vec<usize> = behind.map(|(index, _)| *index).collect();
         let until = BootInstant::now().after(cx.shorten(SLOW_NODE));
-        let mut round = Round::begin(&self.nodes, behind, until, move |node, within| node.restore_past(&past, within));
         // The process may exit right after this.
-        while round.next(until).is_some() {}
+        self.ask(behind, until, move |node, within| node.restore_past(&past, within)).finish();
+    }
+
+    /// Removes the past of a key from the nodes that have missed that, and know nothing newer.
+    ///
+    /// Such a node would keep a schedule for ever, and the other nodes keep the note that it is outdated only for a time.
+    /// `seen` has the records of the nodes that answered. Errors are ignored: the next reader tries again.
+    pub(super) fn repeat_forget(&self, key: &Key, seen: &[(usize, Option<Record>)]) {
+        let records = || seen.iter().filter_map(|(index, record)| Some((*index, record.as_ref()?)));
+        let Some(state) = records().filter_map(|(_, record)| record.forgotten).max() else { return };
+        let is_outdated = |record: &Record| {
+            let mut current = record.clone();
+            current.catch_up_with(state);
+            record.is_kept() && current.is_free() && !current.has_past()
+        };
+        let outdated: Vec<usize> =
+            records().filter(|(_, record)| is_outdated(record)).map(|(index, _)| index).collect();
+        let (key, until) = (key.clone(), BootInstant::now().after(SEND_TIMEOUT));
+        self.ask(outdated, until, move |node, _| node.edit(Cx::default(), &key, &Edit::Forget(state))).finish();
     }
 
     /// Gives the build number of a level to the `nodes` that have lost that level. Errors are ignored.
     ///
     /// A restored lease brings only the number with which it was acquired, and readers do not spread that of a running step.
     pub(super) fn restore_build_number(&self, merged: &Record, level: LevelId, nodes: &[usize], within: Duration) {
-        let Some(number) = self.state().builds.get(&level).and_then(Terms::counted_sequence) else { return };
+        let Some(number) = self.levels().builds.get(&level).and_then(Terms::counted_sequence) else { return };
         let mut past = merged.clone();
         past.sequence = Some(number);
         let until = BootInstant::now().after(within);
         // Each node handles its requests in order, so the caller need not wait.
-        Round::begin(&self.nodes, nodes.iter().copied(), until, move |node, within| node.restore_past(&past, within));
+        self.ask(nodes.iter().copied(), until, move |node, within| node.restore_past(&past, within));
     }
 
     /// Returns the highest build number that a majority has got, or may have lost with its data.

@@ -65,7 +65,7 @@ impl Quorum {
         let has_all =
             |own: Option<&Record>| pauses.iter().all(|pause| own.is_some_and(|own| own.hold(pause.lease).is_some()));
         let complete = seen.iter().filter(|(_, own)| has_all(own.as_ref()));
-        self.state().nodes_with_pauses = complete.map(|(index, _)| *index).collect();
+        self.levels().nodes_with_pauses = complete.map(|(index, _)| *index).collect();
         Ok(self.merge(cx, &Key::pauses(), &seen))
     }
 
@@ -94,7 +94,7 @@ impl Quorum {
                 continue;
             }
             let (key, by) = (key.clone(), ended_by(&records, &over));
-            rounds.push(Round::begin(&self.nodes, [*index], until, move |node, _| {
+            rounds.push(self.ask([*index], until, move |node, _| {
                 for pause in &missing {
                     node.edit(Cx::default(), &key, &Edit::pause(pause.clone()))?;
                 }
@@ -105,7 +105,7 @@ impl Quorum {
             }));
         }
         // The process may exit right after this.
-        for made in rounds.iter_mut().filter_map(|round| round.next(until)?.1.ok()) {
+        for (_, made) in rounds.iter_mut().flat_map(Round::finish) {
             corrections.has_added |= made.has_added;
             corrections.has_ended |= made.has_ended;
         }
@@ -142,11 +142,11 @@ impl Quorum {
             let until = BootInstant::now().after(SEND_TIMEOUT);
             // A node notes only the end of a pause that it has. If this process dies in between, that one ends by itself.
             let pause = Pause { left: MIN_LEFT, ..pause };
-            let mut round = Round::begin(&self.nodes, unaware, until, move |node, _| {
+            self.ask(unaware, until, move |node, _| {
                 node.edit(Cx::default(), &key, &Edit::pause(pause.clone()))?;
                 node.edit(Cx::default(), &key, &Edit::resume(vec![pause.lease], by.clone()))
-            });
-            while round.next(until).is_some() {}
+            })
+            .finish();
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Acquires a lease: proposes fences to the nodes until a majority agrees, or until it is clear who has the key.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::node::{Round, timeout_errors};
+use super::node::Round;
 use super::tally::{Tally, VoteDecision};
-use super::{GRACE, Quorum, SEND_TIMEOUT, Vote, lock, wait};
-use crate::model::{
-    AcquireRequest, Decision, Fence, Grant, Holder, Key, LevelId, Proposal, Refusal, Released, WaitMode,
-};
+use super::voter::Vote;
+use super::{GRACE, Quorum, SEND_TIMEOUT, lock, wait};
+use crate::model::{AcquireRequest, Decision, Fence, Grant, Key, LevelId, Proposal, Refusal, Released, WaitMode};
 use crate::os::clock::{BootInstant, Deadline};
-use crate::store::{Connections as _, Cx, StoreError};
+use crate::store::{Cx, ErrorKind, StoreError};
 
 /// The longest pause after a vote that has collided with another one, on nodes that are near.
 const SPLIT_PAUSE: Duration = Duration::from_millis(12);
@@ -37,11 +37,11 @@ impl Quorum {
         let mut tally = Tally::new(self.nodes.len(), fence, ttl);
         tally.earlier = earlier;
         let mut round = {
-            let state = self.state();
-            if state.ended.contains(&ask.level) {
+            let levels = self.levels();
+            if levels.ended.contains(&ask.level) {
                 return None;
             }
-            self.ask_for_votes(key, ask, 0..self.nodes.len(), until)
+            self.ask_for_votes(key, ask, self.all(), until)
         };
         let began = BootInstant::now();
         // The rest of the time is for founding the quorum.
@@ -50,13 +50,15 @@ impl Quorum {
             let deadline = match tally.judge(true) {
                 _ if tally.may_found() => half_time,
                 // A silent node has had its time. Other clients would take votes that stay for those of a holder.
-                VoteDecision::Split | VoteDecision::Busy(..) | VoteDecision::Queued(_) if !tally.earlier.is_empty() => {
+                VoteDecision::Split | VoteDecision::Busy { .. } | VoteDecision::Queued(_)
+                    if !tally.earlier.is_empty() =>
+                {
                     until.min(BootInstant::now().after(GRACE + BootInstant::now().since(began)))
                 }
                 _ => until,
             };
             let Some((index, vote)) = round.next(deadline) else {
-                tally.errors.extend(timeout_errors(&self.nodes, &round.silent));
+                tally.errors.extend(round.timeout_errors(&self.nodes));
                 let decision = tally.judge(true);
                 return Some((tally, decision));
             };
@@ -76,7 +78,7 @@ impl Quorum {
         }
     }
 
-    fn ask_for_votes(
+    pub(super) fn ask_for_votes(
         &self,
         key: &Key,
         ask: &AcquireRequest,
@@ -84,7 +86,7 @@ impl Quorum {
         until: BootInstant,
     ) -> Round<Option<Vote>> {
         let (key, ask, voted) = (key.clone(), ask.clone(), Arc::clone(&self.voted));
-        Round::begin_with_index(&self.nodes, nodes, until, move |index, node, within| {
+        self.ask_with_index(nodes, until, move |index, node, within| {
             let vote = node.vote(&key, &ask, within);
             if let Ok(Some(_)) = vote {
                 lock(&voted).insert((index, ask.level));
@@ -99,7 +101,7 @@ impl Quorum {
     fn withdraw(&self, key: &Key, level: LevelId, nodes: impl IntoIterator<Item = usize>) -> Round<Released> {
         let key = key.clone();
         let until = BootInstant::now().after(self.timeout);
-        Round::begin(&self.nodes, nodes, until, move |node, within| node.withdraw(&key, level, within))
+        self.ask(nodes, until, move |node, within| node.withdraw(&key, level, within))
     }
 
     /// Withdraws a request, but keeps the places in the queues.
@@ -107,16 +109,16 @@ impl Quorum {
         let has_not_granted = |index: usize| {
             tally.votes.iter().any(|(other, vote)| *other == index && !matches!(vote.answer, Decision::Granted { .. }))
         };
-        self.withdraw(key, level, (0..self.nodes.len()).filter(|index| !has_not_granted(*index)));
+        self.withdraw(key, level, self.all().filter(|index| !has_not_granted(*index)));
     }
 
     /// Acquires a lease by proposing fences until a majority agrees or the votes show who has the key.
     pub(super) fn propose(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Decision, StoreError> {
         let mut until = BootInstant::now().after(within);
-        let is_waiter = self.state().waiting.contains_key(&ask.level);
+        let is_waiter = self.levels().waiting.contains_key(&ask.level);
         let mut seen = Fence::default();
         if let Some(expected) = ask.if_fence {
-            seen = self.fence(key)?;
+            seen = self.inspect(Cx::default(), key)?.map_or_default(|record| record.fence);
             if seen != expected {
                 return Ok(Decision::Refused(Refusal::Fence(seen)));
             }
@@ -138,7 +140,7 @@ impl Quorum {
                 decision = VoteDecision::Split;
             }
             // While a node is down, another one that has missed the end of a pause prevents a majority.
-            let may_be_stale = matches!(decision, VoteDecision::Busy(..) | VoteDecision::Queued(_))
+            let may_be_stale = matches!(decision, VoteDecision::Busy { .. } | VoteDecision::Queued(_))
                 && !tally.errors.is_empty()
                 && tally.agreed().next().is_some()
                 && !std::mem::replace(&mut has_corrected, true);
@@ -149,7 +151,7 @@ impl Quorum {
                     if Deadline::of_lease(started, ask.ttl.unwrap_or_default()).moment().left().is_zero() =>
                 {
                     // The lease would be over already, because the votes took too long.
-                    self.withdraw(key, ask.level, 0..self.nodes.len());
+                    self.withdraw(key, ask.level, self.all());
                     fence = next_fence(grant.fence);
                 }
                 VoteDecision::Won(grant) => return Ok(self.complete(key, ask, &tally, grant)),
@@ -158,7 +160,7 @@ impl Quorum {
                     continue;
                 }
                 VoteDecision::TooLow(highest) if until.left() > GRACE => {
-                    self.withdraw(key, ask.level, 0..self.nodes.len());
+                    self.withdraw(key, ask.level, self.all());
                     if ask.if_fence.is_some_and(|expected| highest > expected) {
                         return Ok(Decision::Refused(Refusal::Fence(highest)));
                     }
@@ -174,7 +176,7 @@ impl Quorum {
                     earlier = tally.votes;
                     // The wait for a silent node may have used up the time. The next round does not wait for that node.
                     until = until.max(BootInstant::now().after(REVOTE_TIME));
-                    self.withdraw(key, ask.level, 0..self.nodes.len());
+                    self.withdraw(key, ask.level, self.all());
                     // After several round trips, the client that returns first is likely to be alone.
                     wait::pause((SPLIT_PAUSE + BootInstant::now().since(started) * 4).min(REVOTE_TIME / 4));
                     fence = next_fence(fence);
@@ -185,10 +187,10 @@ impl Quorum {
                     return Ok(Decision::Queued { place: ahead, kept: None });
                 }
                 decision => {
-                    let mut round = self.withdraw(key, ask.level, 0..self.nodes.len());
-                    self.finish_sending(&mut round, ask.level, drop);
+                    let mut round = self.withdraw(key, ask.level, self.all());
+                    self.finish_sending(&mut round, ask.level);
                     return match decision {
-                        VoteDecision::Busy(holders, waiting) => Ok(Decision::Busy { holders, waiting }),
+                        VoteDecision::Busy { holders, waiting } => Ok(Decision::Busy { holders, waiting }),
                         VoteDecision::Split | VoteDecision::TooLow(_) => Err(Self::split_error()),
                         VoteDecision::Refused(refusal) => Ok(Decision::Refused(refusal)),
                         VoteDecision::OtherList(index) => Err(self.other_list_error(index)),
@@ -209,9 +211,9 @@ impl Quorum {
 
     /// Completes a lease that a majority has granted.
     fn complete(&self, key: &Key, ask: &AcquireRequest, tally: &Tally, grant: Grant) -> Decision {
-        let mut state = self.state();
-        state.waiting.remove(&ask.level);
-        if state.ended.contains(&ask.level) {
+        let mut levels = self.levels();
+        levels.waiting.remove(&ask.level);
+        if levels.ended.contains(&ask.level) {
             return Decision::Refused(Refusal::Lost);
         }
         // Nodes that have this client in their queues must grant the lease, too. A node where the key is free would
@@ -223,71 +225,49 @@ impl Quorum {
         self.ask_for_votes(key, &ask, queued.map(|(index, _)| *index), until);
         for (index, life) in tally.new_founders() {
             let life = life.to_owned();
-            Round::begin(&self.nodes, [index], until, move |node, within| node.found(&life, within));
+            self.ask([index], until, move |node, within| node.found(&life, within));
         }
         Decision::Granted { grant, slot: None }
     }
 
     /// Makes these nodes founders of the quorum. From now on they remember all leases.
-    fn make_founders(&self, founders: Vec<(usize, String)>, until: BootInstant) -> Result<(), StoreError> {
-        let nodes: Vec<usize> = founders.iter().map(|(index, _)| *index).collect();
-        let mut founded = 0;
-        let mut errors = Vec::new();
-        let mut rounds: Vec<Round<()>> = founders
-            .into_iter()
-            .map(|(index, life)| {
-                Round::begin(&self.nodes, [index], until, move |node, within| node.found(&life, within))
-            })
-            .collect();
-        for (round, index) in rounds.iter_mut().zip(nodes) {
-            match round.next(until) {
-                Some((_, Ok(()))) => founded += 1,
-                Some((index, Err(error))) => errors.push((index, error)),
-                None => errors.extend(timeout_errors(&self.nodes, &[index])),
-            }
-        }
-        if founded < self.majority() { Err(self.majority_error(errors)) } else { Ok(()) }
+    fn make_founders(&self, founders: BTreeMap<usize, String>, until: BootInstant) -> Result<(), StoreError> {
+        let nodes: Vec<usize> = founders.keys().copied().collect();
+        let mut round =
+            self.ask_with_index(nodes, until, move |index, node, within| node.found(&founders[&index], within));
+        if round.finish().len() < self.majority() { Err(self.round_error(round)) } else { Ok(()) }
     }
 
-    fn fence(&self, key: &Key) -> Result<Fence, StoreError> {
-        Ok(self.inspect(Cx::default(), key)?.map_or_else(Fence::default, |record| record.fence))
+    /// Returns the error for votes that have collided with those of other clients each time. The caller tries again.
+    fn split_error() -> StoreError {
+        StoreError::new(
+            ErrorKind::Contended,
+            "redis quorum: every vote failed, because other clients asked at the same time",
+        )
     }
 
-    /// Grants a level of a lease to nodes that lost it or never had it.
+    fn other_list_error(&self, index: usize) -> StoreError {
+        let node = &self.nodes[index].store.info.name;
+        let message = "it votes for another list of nodes until the leases of that list have ended; use the same URL \
+                       on all machines";
+        StoreError::new(ErrorKind::Unfit, format_args!("redis quorum: {node}: {message}"))
+    }
+
+    /// Returns the error for a vote without a majority.
     ///
-    /// Without this, the lease would lose its majority if the nodes were restarted one after the other.
-    pub(super) fn restore(&self, key: &Key, level: LevelId, ttl: Duration, nodes: &[usize]) {
-        let within = ttl / 8;
-        // If this fails, the next heartbeat comes in time.
-        let Ok(Some(record)) = self.inspect(Cx::within(within), key) else { return };
-        let has_it = |hold: &&Holder| hold.levels.iter().any(|other| other.id == level);
-        let Some(hold) = record.holders.iter().find(has_it) else { return };
-        if level != hold.lease {
-            self.restore_build_number(&record, level, nodes, within);
-        }
-        let ask = AcquireRequest {
-            lease: hold.lease,
-            level,
-            mode: hold.mode,
-            ttl: Some(ttl),
-            wait_mode: WaitMode::None,
-            if_fence: None,
-            proposal: Some(Proposal { fence: hold.fence, again: true }),
-            min_hold: hold.hold_until.map_or(Duration::ZERO, |until| until.since(self.now())),
-            max_reentry: 0,
-            attended: hold.attended && !hold.entered,
-            info: hold.info.clone(),
-        };
-        // Hold this lock until the requests are queued, so that a release comes after them.
-        let state = self.state();
-        if state.ended.contains(&level) {
-            return;
-        }
-        let mut round = self.ask_for_votes(key, &ask, nodes.iter().copied(), BootInstant::now().after(within));
-        drop(state);
-        // A process that only renews a lease exits right after this.
-        let until = BootInstant::now().after(SEND_TIMEOUT.min(within));
-        while round.next(until).is_some() {}
+    /// It lists the nodes that did not answer, and those that may have forgotten a lease.
+    fn vote_error(&self, tally: &Tally) -> StoreError {
+        let longest = tally.longest();
+        let forgetful = tally.votes.iter().filter(|(_, vote)| !vote.tenure.is_trusted(longest)).map(|(index, vote)| {
+            let [age, longest] = [vote.tenure.age, longest].map(|span| Duration::from_secs(span.as_secs()));
+            let [age, longest] = [age, longest].map(humantime::format_duration);
+            let message = format!(
+                "{}: its vote does not count yet: it was started {age} ago, and may have lost a lease of {longest}",
+                self.nodes[*index].store.info.name
+            );
+            (*index, StoreError::new(ErrorKind::Unreachable, message))
+        });
+        self.majority_error(tally.errors.iter().cloned().chain(forgetful).collect())
     }
 }
 

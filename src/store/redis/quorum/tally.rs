@@ -1,6 +1,6 @@
 //! Counts the votes on a proposal and decides what follows from them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use super::voter::{Origin, Vote};
@@ -33,14 +33,14 @@ pub(super) enum VoteDecision {
     /// A majority of the nodes is new, and no node remembers earlier leases. The quorum has to be founded by the new
     /// nodes.
     ///
-    /// Contains their indexes and lives (see [`NodeUptime::life`](super::NodeUptime::life)).
-    Founding(Vec<(usize, String)>),
+    /// Contains their indexes and lives (see [`NodeUptime::life`](super::voter::NodeUptime::life)).
+    Founding(BTreeMap<usize, String>),
     /// The key is free, but nodes have seen fences as high as the proposed one. Contains the highest.
     TooLow(Fence),
     /// Other clients have the key or are about to get it. Contains the number of waiters ahead of this one.
     Queued(usize),
-    /// Other clients have the key. Contains the holders and the number of waiters.
-    Busy(Vec<Holder>, usize),
+    /// Other clients have the key, and so many are `waiting`.
+    Busy { holders: Vec<Holder>, waiting: usize },
     /// Other clients have votes, and none is known to have a majority. They may be about to withdraw.
     Split,
     /// A majority refused the request.
@@ -180,17 +180,17 @@ impl Tally {
             let holders = self.holders(busy.iter().flat_map(|(holders, _)| *holders));
             return match &holders[..] {
                 [(count, hold), ..] if *count >= majority(self.nodes) => {
-                    VoteDecision::Busy(vec![hold.clone()], waiting)
+                    VoteDecision::Busy { holders: vec![hold.clone()], waiting }
                 }
                 _ if !all_in => VoteDecision::Open,
-                [] if waiting > 0 => VoteDecision::Busy(Vec::new(), waiting),
+                [] if waiting > 0 => VoteDecision::Busy { holders: Vec::new(), waiting },
                 _ if !self.is_blocked_again() => match too_low.into_iter().max() {
                     // The free nodes are a majority, and only need a higher fence.
                     Some(fence) if !self.excludes_majority(busy.len() + self.unknown()) => VoteDecision::TooLow(fence),
                     _ => VoteDecision::Split,
                 },
-                [] => VoteDecision::Busy(Vec::new(), waiting),
-                [(_, hold), ..] => VoteDecision::Busy(vec![hold.clone()], waiting),
+                [] => VoteDecision::Busy { holders: Vec::new(), waiting },
+                [(_, hold), ..] => VoteDecision::Busy { holders: vec![hold.clone()], waiting },
             };
         }
         match too_low.into_iter().max() {
@@ -254,7 +254,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{Decision, Fence, Grant, Origin, Refusal, Tally, Vote, VoteDecision};
-    use crate::store::redis::quorum::NodeUptime;
+    use crate::store::redis::quorum::voter::NodeUptime;
     use crate::store::{ErrorKind, StoreError};
 
     const TTL: Duration = Duration::from_secs(30);
@@ -331,6 +331,9 @@ mod tests {
         let old = |answer| Some((answer, tenure(Origin::Founder, 0)));
         assert_eq!(judge(vec![old(granted(7)), old(busy(0)), old(busy(0))], true), VoteDecision::Split);
         assert_eq!(judge(vec![old(busy(0)), old(busy(0))], false), VoteDecision::Open, "the third may show the holder");
-        assert_eq!(judge(vec![old(busy(3)), old(busy(2)), None], true), VoteDecision::Busy(Vec::new(), 3));
+        assert_eq!(
+            judge(vec![old(busy(3)), old(busy(2)), None], true),
+            VoteDecision::Busy { holders: Vec::new(), waiting: 3 }
+        );
     }
 }

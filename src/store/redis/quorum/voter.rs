@@ -1,52 +1,18 @@
-//! What a store must provide to be a node of a quorum.
+//! A Redis server as a voter of a quorum, and how far back its memory goes.
 
 use std::time::Duration;
 
+use redis::cmd;
+
 use crate::model::{AcquireRequest, Decision, Key, LevelId, Record, Released};
-use crate::store::{Store, StoreError, WaitFor};
+use crate::os::clock::BootInstant;
+use crate::store::net::cancel::CancelToken;
+use crate::store::redis::error::RequestError;
+use crate::store::redis::reply::{self, Reply};
+use crate::store::redis::{Address, RedisStore, record};
+use crate::store::{Cx, StoreError, lock};
 
-/// A store that can vote on the leases of a quorum.
-pub trait Voter: Store {
-    /// Asks the node to agree to a proposal. [`AcquireRequest::proposal`] must be set.
-    ///
-    /// Returns `None` if the node may not vote. This is so while a lease may be valid that the node granted as a
-    /// member of a different node list.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the node agreed.
-    fn vote(&self, key: &Key, ask: &AcquireRequest, within: Duration) -> Result<Option<Vote>, StoreError>;
-
-    /// Marks the node as a founder of the quorum, which means that it has forgotten no lease.
-    ///
-    /// The mark is valid for one `life` (see [`NodeUptime::life`]), so it ends when the node restarts.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the node was marked.
-    fn found(&self, life: &str, within: Duration) -> Result<(), StoreError>;
-
-    /// Withdraws a request that most other nodes did not agree to, or leaves the queue.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether the request was withdrawn.
-    fn withdraw(&self, key: &Key, level: LevelId, within: Duration) -> Result<Released, StoreError>;
-
-    /// Takes over the successes, the schedule, the attempts and the build number of `past`, as far as they are newer.
-    fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError>;
-
-    /// Waits like [`Store::wait`], and returns whether there was a notification before the timeout.
-    ///
-    /// # Errors
-    /// [`StoreError`]: it is unknown whether anything has changed.
-    fn await_word(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<bool, StoreError>;
-
-    /// Turns off waiting for answers, or turns it on again.
-    ///
-    /// While `on` is true, requests are sent only if that takes no time, and pending requests fail as if they had
-    /// timed out.
-    fn hurry(&self, on: bool);
-}
-
-/// The answer to [`Voter::vote`].
+/// The answer to [`RedisStore::vote`].
 #[derive(Clone, Debug)]
 pub struct Vote {
     /// The node's answer. A grant is that of this node alone.
@@ -94,5 +60,99 @@ impl NodeUptime {
     #[must_use]
     pub fn is_trusted(&self, longest: Duration) -> bool {
         self.origin == Origin::Founder || self.age >= longest
+    }
+}
+
+impl RedisStore {
+    /// Returns the store at `address` as a voter of a quorum whose server list has this `stamp`.
+    #[must_use]
+    pub fn voter(address: &Address, stamp: &str, timeout: Duration) -> Self {
+        let mut store = Self { voter_stamp: Some(stamp.to_owned()), ..Self::new(address, timeout) };
+        store.router.pool.cancel = CancelToken::new();
+        store
+    }
+
+    /// Asks the node to agree to a proposal. [`AcquireRequest::proposal`] must be set.
+    ///
+    /// Returns `None` if the node may not vote. This is so while a lease may be valid that the node granted as a
+    /// member of a different node list.
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown whether the node agreed.
+    pub fn vote(&self, key: &Key, request: &AcquireRequest, within: Duration) -> Result<Option<Vote>, StoreError> {
+        let reply = self.request_key(key, request, within);
+        let heard = BootInstant::now();
+        let vote = reply.and_then(|reply| {
+            reply.read(|reply| {
+                let vote = reply.vote()?;
+                vote.map(|(reply, tenure)| Ok((reply.acquire_result()?, tenure))).transpose()
+            })
+        });
+        let vote = vote.map_err(|failure| self.store_error(failure))?;
+        Ok(vote.map(|(answer, tenure)| Vote { answer: self.record_answer(request, answer, heard), tenure }))
+    }
+
+    /// Marks the node as a founder of the quorum, which means that it has forgotten no lease.
+    ///
+    /// The mark is valid for one `life` (see [`NodeUptime::life`]), so it ends when the node restarts.
+    pub(super) fn found(&self, life: &str, within: Duration) -> Result<(), StoreError> {
+        let command = cmd("HSET").arg(self.voter_name()).arg("founder").arg(life).take();
+        let marked = self.ask_single_server(&[command], BootInstant::now().after(within));
+        marked.map(drop).map_err(|failure| self.store_error(failure))
+    }
+
+    /// Withdraws a request that most other nodes did not agree to, or leaves the queue.
+    ///
+    /// # Errors
+    /// [`StoreError`]: it is unknown whether the request was withdrawn.
+    pub fn withdraw(&self, key: &Key, level: LevelId, within: Duration) -> Result<Released, StoreError> {
+        let reply = self.run_script(Cx::within(within), key, "withdraw", &[&level.secret()]);
+        self.cancel_unanswered(key, level, "withdraw");
+        lock(&self.positions).remove(&level);
+        reply.and_then(|reply| reply.read(Reply::released)).map_err(|failure| self.store_error(failure))
+    }
+
+    /// Takes over the successes, the schedule, the attempts and the build number of `past`, as far as they are newer.
+    pub(super) fn restore_past(&self, past: &Record, within: Duration) -> Result<(), StoreError> {
+        let reply = self.run_script(Cx::within(within), &past.key, "restore", &[&record::encode_past(past)]);
+        reply.map(drop).map_err(|failure| self.store_error(failure))
+    }
+
+    /// Turns off waiting for answers, or turns it on again.
+    ///
+    /// While `on` is true, requests are sent only if that takes no time, and pending requests fail as if they had
+    /// timed out.
+    pub(super) fn hurry(&self, on: bool) {
+        let cancel = &self.router.pool.cancel;
+        if on { cancel.begin() } else { cancel.end() }
+    }
+}
+
+impl Reply {
+    /// Returns the reply to a proposal: the answer to the acquire request, and how far back the voter's memory goes.
+    ///
+    /// Returns `None` if the voter currently votes with another list.
+    fn vote(&self) -> Result<Option<(Self, NodeUptime)>, RequestError> {
+        if let [status] = self.parts()
+            && reply::text(status) == Some("other list")
+        {
+            return Ok(None);
+        }
+        let [status, answer, life, founder, origin, age, longest] = self.parts() else {
+            return Err(reply::invalid_record());
+        };
+        if reply::text(status) != Some("vote") {
+            return Err(reply::invalid_record());
+        }
+        let life = reply::text(life).ok_or_else(reply::invalid_record)?.to_owned();
+        let origin = match (reply::text(founder), reply::text(origin)) {
+            (Some(founder), _) if founder == life => Origin::Founder,
+            (_, Some("new")) => Origin::New,
+            (_, Some("restarted")) => Origin::Restarted,
+            _ => return Err(reply::invalid_record()),
+        };
+        let span = |value| reply::number(value).map(Duration::from_micros).ok_or_else(reply::invalid_record);
+        let tenure = NodeUptime { life, origin, age: span(age)?, longest: span(longest)? };
+        Ok(Some((Self::read(answer.clone())?, tenure)))
     }
 }

@@ -6,11 +6,12 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
+use super::Quorum;
 use super::node::{Node, spawn};
 use super::tally::Tally;
-use super::{Quorum, Voter};
 use crate::model::{Decision, Key, LevelId};
 use crate::os::clock::{BootInstant, jitter};
+use crate::store::redis::RedisStore;
 use crate::store::{Cx, ErrorKind, StoreError, WaitFor};
 
 /// The longest sleep without a notification, give or take a quarter. Notifications can get lost.
@@ -57,12 +58,12 @@ pub(super) fn pause(at_most: Duration) {
 impl Quorum {
     /// Prepares to wait for an offer from the nodes that have the waiter in their queues.
     pub(super) fn prepare_wait(&self, key: &Key, level: LevelId, tally: &Tally) {
-        let mut state = self.state();
-        if state.ended.contains(&level) {
+        let mut levels = self.levels();
+        if levels.ended.contains(&level) {
             return;
         }
         let wait =
-            state.waiting.entry(level).or_insert_with(|| QueueWait::new(&self.nodes, key, &WaitFor::Turn(level)));
+            levels.waiting.entry(level).or_insert_with(|| QueueWait::new(&self.nodes, key, &WaitFor::Turn(level)));
         for node_wait in &mut wait.node_waits {
             node_wait.queued = tally
                 .votes
@@ -73,7 +74,7 @@ impl Quorum {
 
     /// Waits until nodes offer the key.
     pub(super) fn await_turn(&self, level: LevelId, timeout: Option<Duration>) {
-        let Some(mut wait) = self.state().waiting.remove(&level) else { return };
+        let Some(mut wait) = self.levels().waiting.remove(&level) else { return };
         let sleep = POLL_INTERVAL * 3 / 4 + jitter(POLL_INTERVAL / 2);
         let until = BootInstant::now().after(timeout.map_or(sleep, |timeout| timeout.min(sleep)));
         loop {
@@ -82,17 +83,15 @@ impl Quorum {
                 break;
             }
             // A node that does not have the current lease offers the key although others have granted it.
-            if self
-                .inspect(Cx::default(), &wait.key)
-                .is_ok_and(|record| record.is_none_or(|record| record.holders.is_empty()))
-            {
+            let record = self.inspect(Cx::default(), &wait.key);
+            if record.is_ok_and(|record| record.is_none_or(|record| record.holders.is_empty())) {
                 pause(OFFER_PAUSE);
                 break;
             }
         }
-        let mut state = self.state();
-        if !state.ended.contains(&level) {
-            state.waiting.insert(level, wait);
+        let mut levels = self.levels();
+        if !levels.ended.contains(&level) {
+            levels.waiting.insert(level, wait);
         }
     }
 
@@ -101,17 +100,17 @@ impl Quorum {
     /// Notifications from other nodes are kept for the next call: after the first one, the caller may have read
     /// records of nodes that did not know of the change yet.
     pub(super) fn await_any(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
-        let mut state = self.state();
-        let known = state.idle_waits.iter().position(|wait| wait.is_for(key, watch));
-        let wait = known.map(|index| state.idle_waits.swap_remove(index));
-        drop(state);
+        let mut levels = self.levels();
+        let known = levels.idle_waits.iter().position(|wait| wait.is_for(key, watch));
+        let wait = known.map(|index| levels.idle_waits.swap_remove(index));
+        drop(levels);
         let mut wait = wait.unwrap_or_else(|| QueueWait::new(&self.nodes, key, watch));
-        let errors = wait.listen(timeout, self.nodes.len() - self.majority());
-        let mut state = self.state();
-        if !matches!(watch, WaitFor::Hold(level) if state.ended.contains(level)) {
-            state.idle_waits.push(wait);
+        let errors = wait.listen(timeout, self.minority());
+        let mut levels = self.levels();
+        if !matches!(watch, WaitFor::Hold(level) if levels.ended.contains(level)) {
+            levels.idle_waits.push(wait);
         }
-        drop(state);
+        drop(levels);
         if errors.is_empty() { Ok(()) } else { Err(self.majority_error(errors)) }
     }
 }
@@ -123,7 +122,7 @@ impl QueueWait {
             let (sleep, begin) = mpsc::channel();
             let (store, key, watch, tell) = (Arc::clone(&node.store), key.clone(), watch.clone(), sender.clone());
             // If the thread cannot be started, notifications from this node are missed.
-            let _ = spawn(move || listen(&*store, &key, &watch, &begin, |result| tell.send((index, result)).is_ok()));
+            let _ = spawn(move || listen(&store, &key, &watch, &begin, |result| tell.send((index, result)).is_ok()));
             NodeWait { index, sleep, asleep: false, queued: false }
         };
         let node_waits = nodes.iter().enumerate().map(node_wait).collect();
@@ -189,14 +188,14 @@ impl QueueWait {
 
 /// Waits for a notification each time it is sent a timeout, and reports the result. Ends when the receiver is gone.
 fn listen(
-    store: &dyn Voter,
+    store: &RedisStore,
     key: &Key,
     watch: &WaitFor,
     begin: &Receiver<Option<Duration>>,
     tell: impl Fn(Result<bool, StoreError>) -> bool,
 ) {
     while let Ok(timeout) = begin.recv() {
-        let result = store.await_word(key, watch, timeout);
+        let result = store.await_change(key, watch, timeout).map_err(|failure| store.store_error(failure));
         if result.is_err() {
             // The node's answer to the next request says more about the cause.
             thread::sleep(ERROR_PAUSE);

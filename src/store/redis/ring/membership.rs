@@ -1,7 +1,7 @@
 //! What a node of a ring stores about its membership, and the requests that read and change it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::time::Duration;
 
 use md5::{Digest, Md5};
@@ -17,7 +17,7 @@ pub struct NodeList(BTreeSet<String>);
 
 /// The membership data of a node, as names and values.
 ///
-/// `src/store/redis/membership.lua` describes the fields.
+/// `membership.lua` describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership(pub BTreeMap<String, String>);
 
@@ -30,8 +30,15 @@ pub enum Step<'a> {
     Look,
     /// Closes the node for a new list: it grants no keys until it is opened.
     ///
-    /// Fails with [`Outcome::Busy`] if another client closed the node and was heard from within this duration.
-    Close(&'a str, &'a NodeList, Duration),
+    /// Fails with [`Outcome::Busy`] if another client closed the node and was heard from within `timeout`.
+    Close {
+        /// The client.
+        by: &'a str,
+        /// The new list.
+        list: &'a NodeList,
+        /// How long the other client counts as alive.
+        timeout: Duration,
+    },
     /// Tells the node that the client that closed it is still alive.
     Keep(&'a str),
     /// Opens the node for the list that it was closed for: it grants keys again.
@@ -61,7 +68,7 @@ pub struct StepReply {
     /// The time by the node's clock.
     pub now: Timestamp,
     /// The membership before the step.
-    pub roll: Membership,
+    pub membership: Membership,
 }
 
 /// The fence, the counters and the events of a key that is not held.
@@ -81,11 +88,8 @@ pub struct KeyHistory {
 
 /// A store that can be a node of a ring.
 ///
-/// It grants keys only while it is open for the list that it was created for.
+/// It grants keys only while it is open for the list that it was created for. Tests wrap a server in it to interrupt steps.
 pub trait Node: Store {
-    /// Returns the name in node lists, `HOST:PORT`.
-    fn name(&self) -> &str;
-
     /// Takes a step atomically.
     ///
     /// # Errors
@@ -110,10 +114,7 @@ pub trait Node: Store {
     ///
     /// # Errors
     /// [`StoreError`]: it is unknown which records expire.
-    #[expect(unused_variables, reason = "a node of another crate may not know schedules")]
-    fn retire(&self, keys: &[Key]) -> Result<(), StoreError> {
-        Ok(())
-    }
+    fn retire(&self, keys: &[Key]) -> Result<(), StoreError>;
 }
 
 impl NodeList {
@@ -128,29 +129,21 @@ impl NodeList {
     }
 
     /// Returns whether the list contains a node.
-    #[must_use]
-    pub fn has(&self, name: &str) -> bool {
+    pub(super) fn has(&self, name: &str) -> bool {
         self.0.contains(name)
     }
 
     /// Returns a fingerprint of the list.
     #[must_use]
     pub fn stamp(&self) -> String {
-        let digest: [u8; 16] = Md5::digest(self.to_string()).into();
-        digest.iter().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        format!("{:032x}", u128::from_be_bytes(Md5::digest(self.to_string()).into()))
     }
 }
 
 /// Writes the names, separated by commas. Nodes store the list in this format.
 impl fmt::Display for NodeList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, name) in self.names().enumerate() {
-            write!(f, "{}{name}", if index == 0 { "" } else { "," })?;
-        }
-        Ok(())
+        f.write_str(&self.names().collect::<Vec<_>>().join(","))
     }
 }
 
@@ -160,8 +153,7 @@ impl Membership {
     }
 
     /// Returns whether the node has never belonged to a list, or has lost its data.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
+    pub(super) fn is_blank(&self) -> bool {
         self.0.is_empty()
     }
 
@@ -172,8 +164,7 @@ impl Membership {
     }
 
     /// Returns the client that last closed or opened the node.
-    #[must_use]
-    pub fn by(&self) -> Option<&str> {
+    pub(super) fn by(&self) -> Option<&str> {
         self.get("by")
     }
 
@@ -184,8 +175,7 @@ impl Membership {
     }
 
     /// Returns the list that the node was removed for, or `None` if it belongs to a list.
-    #[must_use]
-    pub fn left_for(&self) -> Option<NodeList> {
+    pub(super) fn left_for(&self) -> Option<NodeList> {
         let left = self.open().is_none() && !self.is_closed();
         self.get("left").filter(|_| left).map(|names| NodeList::new(names.split(',')))
     }
@@ -197,16 +187,14 @@ impl Membership {
     }
 
     /// Returns all lists for which keys may still be granted or held on any node, as far as this node knows.
-    #[must_use]
-    pub fn lists(&self) -> Vec<NodeList> {
+    pub(super) fn lists(&self) -> Vec<NodeList> {
         let old = self.0.iter().filter(|(name, _)| name.starts_with("old:"));
         let old = old.map(|(_, names)| NodeList::new(names.split(',')));
         old.chain(self.list()).collect()
     }
 
     /// Returns whether keys may still be held for the list with this stamp.
-    #[must_use]
-    pub fn remembers(&self, stamp: &str) -> bool {
+    pub(super) fn remembers(&self, stamp: &str) -> bool {
         self.open() == Some(stamp) || self.0.contains_key(&format!("old:{stamp}"))
     }
 
@@ -265,8 +253,7 @@ impl Membership {
     /// Returns how long a closed node has not heard from the client that closed it.
     ///
     /// `now` is the time by the node's clock. Returns `None` if the node is not closed.
-    #[must_use]
-    pub fn silence(&self, now: Timestamp) -> Option<Duration> {
+    pub(super) fn silence(&self, now: Timestamp) -> Option<Duration> {
         let since = self.get("since")?.parse().map(Timestamp::from_micros).ok()?;
         // The difference means nothing if the clock was set back.
         (self.is_closed() && since <= now).then(|| now.since(since))

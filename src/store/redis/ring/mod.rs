@@ -6,23 +6,25 @@
 
 mod hash_ring;
 mod membership;
+mod node;
 mod reconfigure;
 
+pub use self::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use self::hash_ring::HashRing;
-pub use self::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
-use self::reconfigure::{Claim, Reconfiguration, ReconfigureOutcome};
+use self::reconfigure::{Claim, Connect, Reconfiguration, os_error};
 use super::doctor::nodes;
-use super::joint_observer::Observers;
+use super::read::of_nodes_that_answer;
+use super::watch::JointObserver;
+use super::{RedisStore, ServerList};
 use crate::codes::log_info;
 use crate::model::{
-    AcquireRequest, CommandExit, Decision, Key, LeaseId, LevelId, OwnerInfo, Pause, Record, Released, Timestamp,
+    AcquireRequest, CommandExit, Decision, Key, LevelId, OwnerInfo, Pause, Record, Released, Timestamp,
 };
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
@@ -31,12 +33,6 @@ use crate::store::{
     Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal,
     Scope, SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor,
 };
-
-/// Opens the node with a given name, `HOST:PORT`, which need not be in the list.
-///
-/// The duration limits operations that have no timeout of their own. The returned node answers requests whatever list
-/// it belongs to.
-pub type Connect = dyn Fn(&str, Duration) -> Result<Arc<dyn Node>, StoreError> + Send + Sync;
 
 /// What an unreachable node means for locks.
 const NODE_DOWN: &str = "dlock cannot acquire keys of this node, and stops the commands of their holders before the \
@@ -56,15 +52,32 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring of these nodes, which must have been opened for the list that they form.
+    /// Returns the ring of these servers. `timeout` limits operations that have no timeout of their own.
+    pub(in crate::store) fn open(servers: &ServerList, timeout: Duration) -> Self {
+        let list = servers.node_list();
+        let node = |address: &Address| (address.name(), Arc::new(RedisStore::node(address, Some(&list), timeout)) as _);
+        let nodes = servers.addresses().iter().map(node).collect();
+        let known = servers.clone();
+        let connect = move |name: &str, timeout| match known.address_of(name) {
+            Some(address) => Ok(Arc::new(RedisStore::node(&address, None, timeout)) as _),
+            None => Err(StoreError::new(
+                ErrorKind::Unfit,
+                format_args!("'{name}' is not the address (HOST:PORT) of a ring node"),
+            )),
+        };
+        Self::new(servers.identity(), servers.to_string(), nodes, Box::new(connect), timeout)
+    }
+
+    /// Creates a ring of the nodes with these names, which must have been opened for the list that they form.
+    #[must_use]
     pub fn new(
         identity: String,
         name: String,
-        nodes: Vec<Arc<dyn Node>>,
+        nodes: Vec<(String, Arc<dyn Node>)>,
         connect: Box<Connect>,
         timeout: Duration,
     ) -> Self {
-        let names: Vec<String> = nodes.iter().map(|node| node.name().to_owned()).collect();
+        let (names, nodes): (Vec<_>, Vec<_>) = nodes.into_iter().unzip();
         let list = NodeList::new(names.iter().map(String::as_str));
         let (hashing, clock_node) = (HashRing::new(&names), AtomicUsize::new(0));
         let info = StoreInfo { identity, name, capabilities: Capabilities::OF_SERVER };
@@ -73,24 +86,6 @@ impl Ring {
 
     fn node_of(&self, key: &Key) -> &dyn Node {
         &*self.nodes[self.hashing.node_of(key.as_str())]
-    }
-
-    fn reconfiguration<'a>(
-        &'a self,
-        claim: Claim,
-        connect: &'a reconfigure::Connect<'a>,
-    ) -> Result<Reconfiguration<'a>, StoreError> {
-        let mut name = [0; 16];
-        getrandom::fill(&mut name).map_err(|error| os_error("cannot get random bytes", &io::Error::other(error)))?;
-        Ok(Reconfiguration::new(&self.list, claim, LeaseId::new(name).secret(), connect))
-    }
-
-    /// Installs the node list if all nodes are new, or have lost their data and belong to no other list.
-    fn install_first(&self, within: Duration) -> Result<(), StoreError> {
-        let connect = |name: &str| (self.connect)(name, within);
-        self.reconfiguration(Claim::First, &connect)?.install(&|| false)?;
-        self.spread_pauses();
-        Ok(())
     }
 
     /// Gives the list of pauses to the nodes that have none, because they are new or have lost their data.
@@ -123,7 +118,9 @@ impl Ring {
         }
     }
 
-    /// Runs a request that may be the first one on a new ring. Installs the node list if it is missing.
+    /// Runs a request that may be the first one on a new ring.
+    ///
+    /// Installs the node list if all nodes are new, or have lost their data and belong to no other list.
     fn change<T>(
         &self,
         cx: Cx,
@@ -134,7 +131,9 @@ impl Ring {
         match request(cx) {
             Err(error) if error.kind() == ErrorKind::Unprepared || self.is_abandoned(node, &error) => {
                 let left = cx.or_timeout(self.timeout).rest_since(began).time_left();
-                self.install_first(left).map_err(StoreError::before_anything)?;
+                let first = Reconfiguration::new(&self.list, Claim::First, &self.connect, left)?;
+                first.install(&|| false).map_err(StoreError::before_anything)?;
+                self.spread_pauses();
                 request(cx.rest_since(began))
             }
             answer => answer,
@@ -187,7 +186,7 @@ impl Ring {
 
     /// Reads the copies of a record from all nodes that answer. Fails if none does.
     fn inspect_copies(&self, cx: Cx, key: &Key) -> Result<Vec<Inspected>, StoreError> {
-        let mut copies = if *key == Key::pauses() {
+        let copies = if *key == Key::pauses() {
             self.ask_all(|node| self.inspect_at(cx, node, key))?
         } else {
             // `dlock setup` needs the copies of the id while the nodes still have another list.
@@ -195,10 +194,7 @@ impl Ring {
             let copies = fan_out(&names, |name| inspect(&*(self.connect)(name, self.timeout)?, cx, key));
             copies.map_err(|error| os_error("cannot start a thread", &error))?
         };
-        if copies.iter().any(Result::is_ok) {
-            copies.retain(|copy| !copy.as_ref().is_err_and(StoreError::is_temporary));
-        }
-        copies.into_iter().map(|copy| copy.map(Ok)).collect()
+        of_nodes_that_answer(copies)
     }
 
     /// Reads the records of keys from all their nodes at once.
@@ -225,23 +221,13 @@ impl Ring {
     ///
     /// This is so if it belongs to this list, belonged to it until recently, or has never belonged to any.
     fn check_readable(&self, node: &dyn Node) -> Result<(), StoreError> {
-        let membership = node.step(Step::Look)?.roll;
+        let membership = node.step(Step::Look)?.membership;
         if membership.is_blank() || membership.remembers(&self.list.stamp()) {
             Ok(())
         } else {
             Err(membership.error(node))
         }
     }
-}
-
-impl fmt::Debug for Ring {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ring").field("list", &self.list).finish_non_exhaustive()
-    }
-}
-
-fn os_error(what: &str, error: &io::Error) -> StoreError {
-    StoreError::new(ErrorKind::Os, format_args!("{what}: {}", crate::os::sys::words(error))).before_anything()
 }
 
 fn inspect(node: &dyn Store, cx: Cx, key: &Key) -> Inspected {
@@ -255,21 +241,11 @@ impl Connections for Ring {
     }
 
     fn use_credentials(&self, url: &StoreUrl) {
-        let StoreUrl::Ring(servers) = url else { return };
-        for node in &self.nodes {
-            let is_this = |address: &&Address| address.identity() == node.info().identity;
-            if let Some(address) = servers.addresses().iter().find(is_this) {
-                node.connections().use_credentials(&StoreUrl::Redis(Box::new(address.clone())));
-            }
-        }
+        self.nodes.iter().for_each(|node| node.connections().use_credentials(url));
     }
 
     fn reconnect(&self) {
         self.nodes.iter().for_each(|node| node.connections().reconnect());
-    }
-
-    fn reconnect_elsewhere(&self) {
-        self.nodes.iter().for_each(|node| node.connections().reconnect_elsewhere());
     }
 
     fn shard_of(&self, key: &Key) -> Option<String> {
@@ -355,7 +331,7 @@ impl Store for Ring {
             return self.node_of(key).observe(Some(key));
         }
         let observers = self.ask_all(|node| self.check_readable(node).and_then(|()| node.observe(None)))?;
-        let all = Observers::new(observers.into_iter().collect::<Result<_, _>>()?, 0);
+        let all = JointObserver::new(observers.into_iter().collect::<Result<_, _>>()?, 0);
         Ok(Box::new(all.map_err(|error| os_error("cannot start a thread", &error))?))
     }
 
@@ -386,33 +362,27 @@ impl Admin for Ring {
     fn diagnose(&self, silence: Duration) -> Result<Diagnosis, StoreError> {
         let stores: Vec<&dyn Store> = self.nodes.iter().map(|node| &**node as &dyn Store).collect();
         let mut found = nodes::examine(&stores, silence, NODE_DOWN)?;
-        for reply in
-            self.ask_all(|node| Ok::<_, StoreError>((node.info().name.clone(), node.step(Step::Look)?.roll)))?
-        {
+        for (node, reply) in self.nodes.iter().zip(self.ask_all(|node| node.step(Step::Look))?) {
             // The findings have the nodes that do not answer already.
-            let Ok((name, membership)) = reply else { continue };
+            let Ok(StepReply { membership, .. }) = reply else { continue };
             if membership.open() != Some(&self.list.stamp()) {
-                found.findings.push(membership.finding(&name));
+                found.findings.push(membership.finding(&node.info().name));
             }
         }
         Ok(found)
     }
 
     fn set_up(&self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
-        let connect = |name: &str| (self.connect)(name, self.timeout);
-        let old =
-            self.ask_all(|node| node.step(Step::Look))?.into_iter().flatten().flat_map(|reply| reply.roll.lists());
-        Ok(match self.reconfiguration(Claim::Replace, &connect)?.install(keep_waiting)? {
-            ReconfigureOutcome::Done => {
-                let removed = old.flat_map(|list| {
-                    list.names().filter(|name| !self.list.has(name)).map(str::to_owned).collect::<Vec<_>>()
-                });
-                removed.collect::<BTreeSet<_>>().iter().for_each(|name| self.take_id_from(name));
-                self.spread_pauses();
-                SetupOutcome::Ready
-            }
-            ReconfigureOutcome::Held(keys) => SetupOutcome::Held(keys),
-        })
+        let before = self.ask_all(|node| node.step(Step::Look))?;
+        let reconfiguration = Reconfiguration::new(&self.list, Claim::Replace, &self.connect, self.timeout)?;
+        let outcome = reconfiguration.install(keep_waiting)?;
+        if outcome == SetupOutcome::Ready {
+            let old: Vec<NodeList> = before.iter().flatten().flat_map(|reply| reply.membership.lists()).collect();
+            let removed = old.iter().flat_map(NodeList::names).filter(|name| !self.list.has(name));
+            removed.collect::<BTreeSet<_>>().into_iter().for_each(|name| self.take_id_from(name));
+            self.spread_pauses();
+        }
+        Ok(outcome)
     }
 
     fn check_deletion(&self, _: Option<Duration>) -> Result<Duration, StoreError> {

@@ -18,14 +18,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use super::hash_ring::HashRing;
 use super::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
 use crate::codes::log_warn;
-use crate::model::{Key, Timestamp};
-use crate::store::{Cx, ErrorKind, Query, Scope, StoreError};
+use crate::model::{Key, LeaseId, Timestamp};
+use crate::store::{Cx, ErrorKind, Query, Scope, SetupOutcome, StoreError};
 
 /// How often the client that installs a list sends [`Step::Keep`] while it waits.
 const KEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,17 +36,11 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of keys whose history is copied in one batch.
 const BATCH_SIZE: usize = 100;
 
-/// Opens the node with a given name. It answers requests whatever list it belongs to.
-pub(super) type Connect<'a> = dyn Fn(&str) -> Result<Arc<dyn Node>, StoreError> + 'a;
-
-/// The result of an installation.
-#[derive(Debug)]
-pub(super) enum ReconfigureOutcome {
-    /// The list is installed on all its nodes.
-    Done,
-    /// Nothing was changed, because these keys are held and the new list assigns them to other nodes.
-    Held(Vec<Key>),
-}
+/// Opens the node with a given name, `HOST:PORT`, which need not be in the list.
+///
+/// The duration limits operations that have no timeout of their own. The returned node answers requests whatever list
+/// it belongs to.
+pub(super) type Connect = dyn Fn(&str, Duration) -> Result<Arc<dyn Node>, StoreError> + Send + Sync;
 
 /// Which existing lists may be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +55,9 @@ pub(super) enum Claim {
 pub(super) struct Reconfiguration<'a> {
     list: &'a NodeList,
     claim: Claim,
-    connect: &'a Connect<'a>,
+    connect: &'a Connect,
+    /// The time limit of a request.
+    timeout: Duration,
     /// The unique name of this client.
     client: String,
     nodes: BTreeMap<String, Arc<dyn Node>>,
@@ -70,45 +66,47 @@ pub(super) struct Reconfiguration<'a> {
 }
 
 impl<'a> Reconfiguration<'a> {
-    /// Prepares an installation. `client` must be unique.
-    pub(super) fn new(list: &'a NodeList, claim: Claim, client: String, connect: &'a Connect<'a>) -> Self {
-        Self { list, claim, connect, client, nodes: BTreeMap::new(), closed: BTreeMap::new() }
+    /// Prepares an installation.
+    pub(super) fn new(
+        list: &'a NodeList,
+        claim: Claim,
+        connect: &'a Connect,
+        timeout: Duration,
+    ) -> Result<Self, StoreError> {
+        let mut name = [0; 16];
+        getrandom::fill(&mut name).map_err(|error| os_error("cannot get random bytes", &io::Error::other(error)))?;
+        let client = LeaseId::new(name).secret();
+        Ok(Self { list, claim, connect, timeout, client, nodes: BTreeMap::new(), closed: BTreeMap::new() })
     }
 
     /// Installs the list. Waits for the release of keys that would move, as long as `keep_waiting` returns true.
+    /// If such keys are still held then, nothing is changed.
     ///
     /// # Errors
     /// [`StoreError`]: the previous state was restored on all nodes that could be reached. After an error while the
     /// nodes are opened, some of them may stay closed instead.
-    pub(super) fn install(mut self, keep_waiting: &dyn Fn() -> bool) -> Result<ReconfigureOutcome, StoreError> {
+    pub(super) fn install(mut self, keep_waiting: &dyn Fn() -> bool) -> Result<SetupOutcome, StoreError> {
         if self.is_installed()? {
-            return Ok(ReconfigureOutcome::Done);
+            return Ok(SetupOutcome::Ready);
         }
         let held = self.close_all().and_then(|()| self.wait_until_movable(keep_waiting));
-        let moved = held.and_then(|held| if held.is_empty() { self.copy_histories().map(Ok) } else { Ok(Err(held)) });
-        match moved {
-            // The installation cannot be undone from here on.
-            Ok(Ok(moved)) => {
-                self.open_all()?;
-                moved.iter().try_for_each(|(name, keys)| self.nodes[*name].retire(keys))?;
-                Ok(ReconfigureOutcome::Done)
-            }
-            Ok(Err(held)) => {
-                self.undo();
-                Ok(ReconfigureOutcome::Held(held))
-            }
-            Err(error) => {
-                self.undo();
-                Err(error)
-            }
+        let held = held.inspect_err(|_| self.undo())?;
+        if !held.is_empty() {
+            self.undo();
+            return Ok(SetupOutcome::Held(held));
         }
+        let moved = self.copy_histories().inspect_err(|_| self.undo())?;
+        // The installation cannot be undone from here on.
+        self.open_all()?;
+        moved.iter().try_for_each(|(name, keys)| self.nodes[*name].retire(keys))?;
+        Ok(SetupOutcome::Ready)
     }
 
     fn node(&mut self, name: &str) -> Result<Arc<dyn Node>, StoreError> {
         if let Some(node) = self.nodes.get(name) {
             return Ok(Arc::clone(node));
         }
-        let node = (self.connect)(name)?;
+        let node = (self.connect)(name, self.timeout)?;
         self.nodes.insert(name.to_owned(), Arc::clone(&node));
         Ok(node)
     }
@@ -122,9 +120,9 @@ impl<'a> Reconfiguration<'a> {
         self.with_each(|this, name| {
             let node = this.node(name)?;
             let reply = node.step(Step::Look).map_err(|error| this.add_remedy(error, name))?;
-            this.may_close(&*node, &reply.roll, reply.now)?;
-            open &= reply.roll.open() == Some(&stamp);
-            Ok(reply.roll)
+            this.may_close(&*node, &reply.membership, reply.now)?;
+            open &= reply.membership.open() == Some(&stamp);
+            Ok(reply.membership)
         })?;
         Ok(open)
     }
@@ -146,16 +144,16 @@ impl<'a> Reconfiguration<'a> {
     fn close_all(&mut self) -> Result<(), StoreError> {
         self.with_each(|this, name| {
             let node = this.node(name)?;
-            let closed = node.step(Step::Close(&this.client, this.list, CLIENT_TIMEOUT));
+            let closed = node.step(Step::Close { by: &this.client, list: this.list, timeout: CLIENT_TIMEOUT });
             // The node may be closed even if its answer is lost, and must then be restored.
             this.closed.insert(name.to_owned(), Membership::default());
             let reply = closed?;
             if reply.outcome != Outcome::Done {
                 return Err(busy_error(&*node));
             }
-            this.may_close(&*node, &reply.roll, reply.now)?;
-            this.closed.insert(name.to_owned(), reply.roll.clone());
-            Ok(reply.roll)
+            this.may_close(&*node, &reply.membership, reply.now)?;
+            this.closed.insert(name.to_owned(), reply.membership.clone());
+            Ok(reply.membership)
         })
     }
 
@@ -195,7 +193,7 @@ impl<'a> Reconfiguration<'a> {
             let mut held = BTreeSet::new();
             for name in self.closed.keys() {
                 let node = &self.nodes[name];
-                send_keep(&**node, &self.client)?;
+                take_step(&**node, Step::Keep(&self.client))?;
                 let mut keys = assignment.elsewhere(node.list(Cx::default(), Scope::Live, None)?.keys, name);
                 // The loops add their entries again.
                 keys.retain(|key| !key.is_of_hosts());
@@ -223,11 +221,9 @@ impl<'a> Reconfiguration<'a> {
                 continue;
             }
             let node = &self.nodes[name];
-            for batch in assignment.elsewhere(node.list(Cx::default(), Scope::All, None)?.keys, name).chunks(BATCH_SIZE)
-            {
-                for closed in self.closed.keys() {
-                    send_keep(&*self.nodes[closed], &self.client)?;
-                }
+            let keys = assignment.elsewhere(node.list(Cx::default(), Scope::All, None)?.keys, name);
+            for batch in keys.chunks(BATCH_SIZE) {
+                self.keep_all()?;
                 let mut by_node: BTreeMap<&str, Vec<KeyHistory>> = BTreeMap::new();
                 for past in node.past(batch)? {
                     by_node.entry(assignment.of_key(&past.key)).or_default().push(past);
@@ -244,10 +240,13 @@ impl<'a> Reconfiguration<'a> {
         Ok(moved)
     }
 
+    /// Tells all closed nodes that this client is alive.
+    fn keep_all(&self) -> Result<(), StoreError> {
+        self.closed.keys().try_for_each(|name| take_step(&*self.nodes[name], Step::Keep(&self.client)))
+    }
+
     fn open_all(&self) -> Result<(), StoreError> {
-        for name in self.closed.keys() {
-            send_keep(&*self.nodes[name], &self.client)?;
-        }
+        self.keep_all()?;
         let (ours, elsewhere): (Vec<_>, Vec<_>) = self.closed.keys().partition(|name| self.list.has(name));
         let leave = elsewhere.into_iter().map(|name| (name, Step::Leave(&self.client)));
         for (name, step) in leave.chain(ours.into_iter().map(|name| (name, Step::Open(&self.client)))) {
@@ -292,12 +291,8 @@ impl KeyAssignment {
 
 /// Returns whether a node was closed by a client that is considered dead, and knows no list but `list`.
 pub(super) fn is_abandoned(reply: &StepReply, list: &NodeList) -> bool {
-    let is_dead = reply.roll.silence(reply.now).is_some_and(|silence| silence >= CLIENT_TIMEOUT);
-    is_dead && reply.roll.lists().iter().all(|other| other == list)
-}
-
-fn send_keep(node: &dyn Node, client: &str) -> Result<(), StoreError> {
-    take_step(node, Step::Keep(client))
+    let is_dead = reply.membership.silence(reply.now).is_some_and(|silence| silence >= CLIENT_TIMEOUT);
+    is_dead && reply.membership.lists().iter().all(|other| other == list)
 }
 
 /// Takes a step that only the client that closed the node may take.
@@ -310,4 +305,8 @@ fn busy_error(node: &dyn Node) -> StoreError {
         ErrorKind::Unreachable,
         format_args!("{}: another 'dlock setup' is running, or was interrupted just now", node.info().name),
     )
+}
+
+pub(super) fn os_error(what: &str, error: &io::Error) -> StoreError {
+    StoreError::new(ErrorKind::Os, format_args!("{what}: {}", crate::os::sys::words(error))).before_anything()
 }

@@ -1,7 +1,7 @@
 --!df flags=allow-undeclared-keys
 --
 -- What a ring node knows about its node list, and the steps that move it to another list. The server runs each step at
--- once. src/store/redis/ring/reconfigure.rs describes the order of the steps and the reasons for it.
+-- once. reconfigure.rs describes the order of the steps and the reasons for it.
 --
 -- KEYS   the node's hash; for 'adopt' also the record and the events of a key, and both indexes
 -- ARGV   the step, the name of the caller, and the arguments of the step
@@ -55,12 +55,12 @@ end
 if step == 'look' then return told('done') end
 
 if step == 'close' then
-  local patience, stamp, list = tonumber(ARGV[3]), ARGV[4], ARGV[5]
+  local timeout, stamp, list = tonumber(ARGV[3]), ARGV[4], ARGV[5]
   if known['for'] and known.by == me then return told('done') end
   -- A caller that was not active for this long is dead or too slow to wait for. If the clock was set back, the node can
   -- be taken over at once.
   local since = tonumber(known.since or 0)
-  if known['for'] and since <= now and now - since < patience then return told('busy') end
+  if known['for'] and since <= now and now - since < timeout then return told('busy') end
   local last = known.open or known['for']
   if last then call('HSET', node, 'old:' .. last, known.list) end
   local was = known.open or known['for'] and 'closed' or known.left and 'left' or 'blank'

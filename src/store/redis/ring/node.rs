@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value, cmd};
+use redis::{Value, cmd};
 
-use super::error::RequestError;
-use super::pool::RequestOptions;
-use super::record::JOB_FIELDS;
-use super::reply::{self, Reply};
-use super::{Address, RedisStore};
+use super::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply};
 use crate::model::{Fence, Key, LAYOUT, LeaseId, Timestamp};
-use crate::os::clock::BootInstant;
-use crate::store::{Cx, KeyHistory, Membership, Node, NodeList, Outcome, Step, StepReply, StoreError};
+use crate::store::redis::cluster::RoutedCommand;
+use crate::store::redis::error::RequestError;
+use crate::store::redis::pool::RequestOptions;
+use crate::store::redis::record::JOB_FIELDS;
+use crate::store::redis::reply::{self, Reply};
+use crate::store::redis::script::micros;
+use crate::store::redis::{Address, RedisStore};
+use crate::store::{Cx, StoreError};
 
 /// The script with the steps that change a ring's node list.
 const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
@@ -36,54 +38,33 @@ const KEPT_FIELDS: [&str; 13] = [
     "pauses_seen",
 ];
 
-/// A server's identity in a ring.
-pub(super) struct RingMember {
-    /// The server's name in node lists.
-    name: String,
-    /// The stamp of the caller's node list. `None` if the caller only reads what the server has.
-    pub(super) stamp: Option<String>,
-}
-
 impl RedisStore {
     /// Returns the store at `address` as a node of the ring with this list.
     ///
     /// Without a list, the store shows what the server has for any list. Then no keys can be acquired.
     #[must_use]
     pub fn node(address: &Address, list: Option<&NodeList>, timeout: Duration) -> Self {
-        let member = RingMember { name: address.name(), stamp: list.map(NodeList::stamp) };
-        Self { member: Some(member), ..Self::new(address, timeout) }
-    }
-
-    /// Returns the stamp of the caller's node list.
-    pub(super) fn stamp(&self) -> Option<&str> {
-        self.member.as_ref()?.stamp.as_deref()
-    }
-
-    /// Returns the name of the hash in which the server stores the ring's node list.
-    pub(super) fn ring_name(&self) -> String {
-        format!("{}:ring", self.address.prefix)
+        Self { ring_stamp: list.map(NodeList::stamp), ..Self::new(address, timeout) }
     }
 
     fn take_step(&self, step: Step) -> Result<StepReply, RequestError> {
-        let until = BootInstant::now().after(self.timeout);
-        let server = self.router.server_of(0, until)?;
+        let mut command = cmd("EVAL");
+        command.arg(MEMBERSHIP_SCRIPT).arg(1).arg(self.ring_name());
+        match step {
+            Step::Look => command.arg("look").arg(""),
+            Step::Close { by, list, timeout } => {
+                command.arg("close").arg(by).arg(micros(timeout)).arg(list.stamp()).arg(list.to_string())
+            }
+            Step::Keep(by) => command.arg("keep").arg(by),
+            Step::Open(by) => command.arg("open").arg(by),
+            Step::Leave(by) => command.arg("leave").arg(by),
+            Step::Undo(by) => command.arg("undo").arg(by),
+        };
         // Steps can be repeated without further effect. But the state in a later reply may include changes by other
         // callers.
-        let asked = self.router.ask_many_at(&server, &[self.command(step)], RequestOptions::until(until))?;
-        let reply = asked.0.into_iter().next().ok_or(RequestError::Protocol)?;
+        let options = RequestOptions::until(self.deadline(Cx::default()));
+        let (reply, server) = self.router.ask(&RoutedCommand::new(0, command), options)?;
         step_reply(reply).map_err(|failure| failure.at_server(&server))
-    }
-
-    /// Sends commands that may be repeated, and returns their replies. Fails if the server refuses one of them.
-    fn ask_all(&self, commands: &[Cmd]) -> Result<Vec<Value>, RequestError> {
-        let until = BootInstant::now().after(self.timeout);
-        let server = self.router.server_of(0, until)?;
-        let (replies, _) = self.router.ask_many_at(&server, commands, RequestOptions::until(until))?;
-        let refusal = replies.iter().find_map(|reply| match reply {
-            Value::ServerError(error) => Some(RequestError::from(error.clone()).at_server(&server)),
-            _ => None,
-        });
-        refusal.map_or(Ok(replies), Err)
     }
 
     fn read_histories(&self, keys: &[Key]) -> Result<Vec<KeyHistory>, RequestError> {
@@ -121,7 +102,8 @@ impl RedisStore {
             let record = cmd("HGETALL").arg(self.part_name(key, "record")).take();
             [record, cmd("LRANGE").arg(self.part_name(key, "events")).arg(0).arg(-1).take()]
         };
-        let replies = self.ask_all(&keys.iter().flat_map(ask).collect::<Vec<_>>())?;
+        let replies =
+            self.ask_single_server(&keys.iter().flat_map(ask).collect::<Vec<_>>(), self.deadline(Cx::default()))?;
         let texts = |reply: &Value| match reply {
             Value::Array(values) => values.iter().map(|value| reply::text(value).map(str::to_owned)).collect(),
             _ => None,
@@ -140,7 +122,8 @@ impl RedisStore {
             command.arg(key.as_str()).arg(fence.0).arg(fields.len()).arg(fields).arg(events);
             command
         };
-        let replies = self.ask_all(&histories.iter().map(adopt).collect::<Vec<_>>())?;
+        let replies =
+            self.ask_single_server(&histories.iter().map(adopt).collect::<Vec<_>>(), self.deadline(Cx::default()))?;
         let outcomes = replies.into_iter().map(|reply| step_reply(reply).map(|reply| reply.outcome));
         let outcomes: Vec<Outcome> = outcomes.collect::<Result<_, _>>()?;
         Ok(outcomes.into_iter().find(|outcome| *outcome != Outcome::Done).unwrap_or(Outcome::Done))
@@ -151,24 +134,8 @@ impl RedisStore {
             let expire = |part| cmd("EXPIRE").arg(self.part_name(key, part)).arg(KEPT.as_secs()).take();
             [expire("record"), expire("events"), cmd("ZREM").arg(self.in_use_name(0)).arg(key.as_str()).take()]
         };
-        self.ask_all(&keys.iter().flat_map(commands).collect::<Vec<_>>()).map(drop)
-    }
-
-    fn command(&self, step: Step) -> Cmd {
-        let mut command = cmd("EVAL");
-        command.arg(MEMBERSHIP_SCRIPT).arg(1).arg(self.ring_name());
-        match step {
-            Step::Look => command.arg("look").arg(""),
-            Step::Close(by, list, timeout) => {
-                let args = [&timeout.as_micros().to_string(), &list.stamp(), &list.to_string()];
-                command.arg("close").arg(by).arg(&args[..])
-            }
-            Step::Keep(by) => command.arg("keep").arg(by),
-            Step::Open(by) => command.arg("open").arg(by),
-            Step::Leave(by) => command.arg("leave").arg(by),
-            Step::Undo(by) => command.arg("undo").arg(by),
-        };
-        command
+        self.ask_single_server(&keys.iter().flat_map(commands).collect::<Vec<_>>(), self.deadline(Cx::default()))
+            .map(drop)
     }
 }
 
@@ -181,14 +148,10 @@ fn step_reply(reply: Value) -> Result<StepReply, RequestError> {
         "taken" => Outcome::Taken,
         _ => return Err(invalid()),
     };
-    Ok(StepReply { outcome, now: Timestamp::from_micros(reply.number(1)?), roll: Membership(reply.fields(2)?) })
+    Ok(StepReply { outcome, now: Timestamp::from_micros(reply.number(1)?), membership: Membership(reply.fields(2)?) })
 }
 
 impl Node for RedisStore {
-    fn name(&self) -> &str {
-        self.member.as_ref().map_or(&self.info.identity, |member| &member.name)
-    }
-
     fn step(&self, step: Step) -> Result<StepReply, StoreError> {
         self.take_step(step).map_err(|failure| self.store_error(failure))
     }
