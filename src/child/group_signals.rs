@@ -1,4 +1,5 @@
 //! The signals that were sent to the whole process group of dlock, or to each process of the job. The command has got them, too.
+//! A further process, the witness, tells the guardian of those for the group.
 
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd, RawFd};
 use std::time::Duration;

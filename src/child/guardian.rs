@@ -248,7 +248,7 @@ impl GuardianLoop<'_> {
             GuardianMessage::Deadline(at) => self.deadline = at.map(BootInstant::since_boot),
             GuardianMessage::CloseSignsOfLife => self.signs_of_life.clear(),
             GuardianMessage::Pass { number, at } => {
-                self.pending_signals.push_back((number, BootInstant::since_boot(at)))
+                self.pending_signals.push_back((number, BootInstant::since_boot(at)));
             }
             GuardianMessage::Stop(kill_after) => self.stop(kill_after),
             GuardianMessage::Kill => return self.kill(false).map(|never| match never {}),

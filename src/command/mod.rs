@@ -46,6 +46,7 @@ use crate::scheduler::job_process;
 use crate::store::nfs;
 
 /// Runs the subcommand in `args` and returns the exit status of dlock.
+#[must_use]
 pub fn main(args: &[OsString]) -> ExitStatus {
     #[cfg(feature = "nfs")]
     if let Some(served) = nfs::serve_if_asked(args) {

@@ -91,7 +91,7 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     let time_left = selected.iter().filter_map(end).map(|end| end.since(store.now())).max();
     let wait = wait.or(time_left).unwrap_or(STOP_TIMEOUT);
     let unlocked = connect::retry(settings, &*store, || {
-        store.edit(Cx::default(), &key, &Edit::Revoke { leases: leases.to_vec(), force: unlock.force, by: by.clone() })
+        store.edit(Cx::default(), &key, &Edit::Revoke { leases: leases.clone(), force: unlock.force, by: by.clone() })
     })?
     .unlocked;
     if unlocked.told == 0 || wait_for_end(settings, &*store, &key, &leases, wait)? {

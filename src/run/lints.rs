@@ -41,12 +41,14 @@ fn raise_marks(lints: &[Lint], key: &Key, store: &dyn Store, cx: Cx) -> Result<V
         if record.as_ref().is_some_and(|record| record.has_reached(&mark)) {
             return false;
         }
-        let raised = store.edit(cx.with_timeout(REQUEST_TIMEOUT), key, &Edit::mark(mark));
-        raised.map(|edited| edited.has_effect).unwrap_or_else(|error| {
-            log_info!(NotNotified, "cannot leave a note for the next run of '{key}': {error}");
-            // In doubt, the user rather gets a warning twice.
-            true
-        })
+        match store.edit(cx.with_timeout(REQUEST_TIMEOUT), key, &Edit::mark(mark)) {
+            Ok(edited) => edited.has_effect,
+            Err(error) => {
+                log_info!(NotNotified, "cannot leave a note for the next run of '{key}': {error}");
+                // In doubt, the user rather gets a warning twice.
+                true
+            }
+        }
     };
     Ok(lints.iter().filter(is_new).cloned().collect())
 }

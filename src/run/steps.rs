@@ -161,8 +161,6 @@ impl Supervision {
     }
 }
 
-// Waits for all its keys, or for one of its pool, unless its job skips it.
-
 impl Run<'_> {
     /// Adds the leases of the run to its set.
     pub(crate) fn acquire(&mut self) -> Result<(), Stop> {
@@ -288,8 +286,6 @@ fn may_be_meant_as_job(plan: &Plan, store: &dyn Store) -> bool {
     is_plain && log::log_enabled!(Level::Warn) && io::stderr().is_terminal()
 }
 
-// Checks, with all keys held, whether the command still has to start.
-
 impl Run<'_> {
     /// Ends the run if something has happened during the wait that skips it.
     pub(crate) fn admit(&mut self) -> Result<(), Stop> {
@@ -307,8 +303,6 @@ impl Run<'_> {
         all_keys::confirm_build_number(options, settings, &self.leases, self.report)
     }
 }
-
-// Records the attempt of a job, and lets the guardian start the command.
 
 /// How long a run may wait for the answer whether its database is nearly full. It handles no signal meanwhile.
 const MAX_TIME_TO_MAKE_WAY: Duration = Duration::from_secs(3);

@@ -44,7 +44,7 @@ pub(super) struct Alarms {
     outputs: BTreeMap<Key, (Fence, String)>,
     search: Option<Search>,
     /// The delivered alarms about the store and the file that wait for their recoveries.
-    open_alarms: Vec<Notification>,
+    unresolved: Vec<Notification>,
     is_file_broken: bool,
     /// Whether a process could not use the store, and no poll has succeeded since.
     has_store_failed: bool,
@@ -65,7 +65,7 @@ impl Alarms {
             outbox: Outbox::default(),
             outputs: BTreeMap::new(),
             search: None,
-            open_alarms: Vec::new(),
+            unresolved: Vec::new(),
             is_file_broken: false,
             has_store_failed: false,
         }
@@ -207,7 +207,7 @@ impl Alarms {
             Subject::Store(kind) => !outages.has(kind) && !alarm.keys.iter().any(has_fault),
             _ => !self.is_file_broken,
         };
-        for alarm in self.open_alarms.extract_if(.., is_over) {
+        for alarm in self.unresolved.extract_if(.., is_over) {
             for keys in by_notifier(jobs.for_alarms().all.iter().filter(|job| alarm.keys.contains(&job.key)), true)
                 .into_values()
             {
@@ -260,9 +260,9 @@ impl Alarms {
             if !notification.is_recovery && matches!(notification.subject, Subject::Store(_) | Subject::File) {
                 // A reminder may begin with another job.
                 let command = |alarm: &Notification| alarm.receiver(jobs.for_alarms()).map(|(_, command)| command);
-                self.open_alarms
+                self.unresolved
                     .retain(|old| old.reason() != notification.reason() || command(old) != command(notification));
-                self.open_alarms.push(notification.clone());
+                self.unresolved.push(notification.clone());
             }
         });
     }

@@ -32,7 +32,7 @@ const PIPE_SIZE: usize = 64 << 10;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the output of a job that has ended waits for its reader. Otherwise each run would leave a process behind.
-const PATIENCE: Duration = Duration::from_secs(60);
+const READER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How many bytes are kept. That is more than an alarm has, so that a secret at its start is still whole, and can be hidden.
 const KEPT: usize = MAX_OUTPUT * 3 / 2;
@@ -249,10 +249,10 @@ impl Copier {
         }
     }
 
-    /// Waits until the output accepts data. Returns `false` if the job has ended, and [`PATIENCE`] is used up.
+    /// Waits until the output accepts data. Returns `false` if the job has ended, and [`READER_TIMEOUT`] is used up.
     fn await_output(&mut self) -> bool {
         loop {
-            let is_given_up = self.blocked_since.is_some_and(|since| since.after(PATIENCE).left().is_zero());
+            let is_given_up = self.blocked_since.is_some_and(|since| since.after(READER_TIMEOUT).left().is_zero());
             let timeout = if is_given_up { PollTimeout::ZERO } else { PollTimeout::from(1000_u16) };
             if is_ready(self.output.as_fd(), PollFlags::POLLOUT, timeout) {
                 self.blocked_since = None;

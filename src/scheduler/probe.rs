@@ -159,7 +159,7 @@ impl<'a> Reading<'a> {
                     Ok(inspection) if inspection.is_urgent() => parent.send(&inspection.conclude()),
                     Ok(inspection) => postponed.push(inspection),
                     Err(error) => {
-                        parent.send(&Answer::Failed { key: key.clone(), fault: Fault::of_record(key, error) })
+                        parent.send(&Answer::Failed { key: key.clone(), fault: Fault::of_record(key, error) });
                     }
                 }
             }

@@ -60,7 +60,7 @@ pub(super) fn run(
     // A vote would bind the nodes to the list of this URL, which may not be the one in use yet.
     for url in &voters {
         let node = store::open(url, OpenMode::Look, settings.store_timeout.value.min(REQUEST_TIMEOUT))?;
-        if !is_silent(&node.describe())
+        if !is_silent(node.describe())
             && let Some(finding) = run_on(&keys, settings, &*node, ttl)?
         {
             return Ok(Some(Finding { why: format!("on this node of the quorum, {}", finding.why), ..finding }));

@@ -98,7 +98,7 @@ pub(crate) fn new_request(options: &RequestOptions, store: &dyn Store) -> Result
         level: lease,
         mode: options.mode,
         ttl: Some(effective_ttl(options.ttl, store)),
-        wait_mode: wait_mode,
+        wait_mode,
         if_fence: options.if_fence,
         proposal: None,
         min_hold: if min_hold.is_zero() { min_hold } else { at_least("'--min-hold'", min_hold, store) },

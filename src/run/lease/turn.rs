@@ -42,7 +42,7 @@ impl Turn {
 
     /// Returns the turn that keeps a request out of the lease of `holder`.
     fn inside(key: &Key, holder: &Holder, request: &AcquireRequest) -> Option<Self> {
-        let info = holder.rivals(&request).next()?.run.as_ref().map(|run| &run.info);
+        let info = holder.rivals(request).next()?.run.as_ref().map(|run| &run.info);
         let mut description = format!("'{key}' is in use by another run inside the same lease");
         let mut is_endless = false;
         if let Some(info) = info {
@@ -93,7 +93,7 @@ pub(crate) fn add_notice(
     request: &AcquireRequest,
 ) -> Box<dyn WaitProgress> {
     let Some(owner) = &request.terms().owner else { return progress };
-    match taken.holders.iter().find(|holder| holder.belongs_to(&owner)) {
+    match taken.holders.iter().find(|holder| holder.belongs_to(owner)) {
         Some(holder) => announce_later(progress, store, &taken.key, holder.lease, request),
         None => progress,
     }
