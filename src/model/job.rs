@@ -66,12 +66,7 @@ impl Record {
     pub(crate) fn further_dismissal(&self, until: Timestamp, now: Timestamp, by: &OwnerInfo) -> Dismissed {
         let known = self.dismissals().cloned();
         let (mut history, unknown) = known.map_or_default(|known| (known.history, known.unknown));
-        history.push(Dismissal {
-            at: now,
-            fence: self.fence,
-            by: OwnerInfo { process: None, ..by.clone() },
-            unknown: Unknown::new(),
-        });
+        history.push(Dismissal { at: now, fence: self.fence, by: by.without_process(), unknown: Unknown::new() });
         history.drain(..history.len().saturating_sub(MAX_INTERVENTIONS));
         Dismissed { until, history, forgotten: self.forgotten, unknown }
     }

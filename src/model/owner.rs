@@ -110,6 +110,11 @@ impl OwnerInfo {
         }
     }
 
+    /// Returns a copy for the past of a key. The identity of a process matters only as long as it runs.
+    pub(super) fn without_process(&self) -> Self {
+        Self { process: None, ..self.clone() }
+    }
+
     /// Returns the process and the user with their note, if they left one.
     #[must_use]
     pub fn with_note(&self) -> String {

@@ -200,8 +200,7 @@ impl Holder {
             kind,
             lease: self.lease.short(),
             fence: self.fence,
-            // The process matters only as long as it holds the key.
-            info: OwnerInfo { process: None, ..self.info.clone() },
+            info: self.info.without_process(),
             micros: u64::try_from(duration.as_micros()).unwrap_or(u64::MAX),
             ending,
             by: None,

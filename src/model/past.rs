@@ -214,9 +214,8 @@ impl Record {
 
     /// Removes the successes, the schedule, the attempts, the build number, the owners and the history of the key.
     ///
-    /// Returns `false`, and removes nothing, if the key is held.
-    ///
-    /// The fence, the counters and the pauses stay. So does the note that the key was taken out of a pause.
+    /// Returns `false`, and removes nothing, if the key is held. The fence, the counters and the pauses stay. So does the note
+    /// that the key was taken out of a pause.
     pub fn forget(&mut self, clock: &dyn Clock, state: Forgotten) -> bool {
         self.prune(clock, None);
         let is_free = self.holders.iter().all(|holder| holder.pause.is_some());

@@ -31,13 +31,11 @@ impl RefusedRun {
     /// Describes a run for [`Record::note_refusal`](super::Record::note_refusal), which adds the time.
     #[must_use]
     pub fn new(reason: &str, info: &OwnerInfo, by: Option<&OwnerInfo>) -> Self {
-        // The process matters only as long as it runs.
-        let without_process = |info: &OwnerInfo| OwnerInfo { process: None, ..info.clone() };
         Self {
             at: Timestamp::default(),
             reason: reason.into(),
-            info: without_process(info),
-            by: by.map(without_process),
+            info: info.without_process(),
+            by: by.map(OwnerInfo::without_process),
             count: 0,
             grants: 0,
             unknown: Unknown::new(),

@@ -219,7 +219,7 @@ impl Record {
         if !request.terms().replace || request.wait_mode == WaitMode::None || request.if_fence.is_some() {
             return;
         }
-        let by = OwnerInfo { process: None, ..request.info.clone() };
+        let by = request.info.without_process();
         let asked_at = self.position(request).map(|position| self.queue[position].asked_at);
         if asked_at.is_none() {
             let earlier = self.queue.iter().filter(|waiter| self.takes_place_of(request, waiter));

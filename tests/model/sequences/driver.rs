@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use super::expected::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Limits, Mode, Name, Once, Request, Run, SLOTS, Step, Terms, Window};
+use super::steps::{Ending, IfFence, KEYS, KeyRequest, Limits, Mode, Name, Once, Run, SLOTS, Step, Terms, Window};
 use crate::support::{Done, Running, Store, child_of, children_of, command, finish, state, wait_for};
 
 /// How many sequences share a prefix on a server. A new table or bucket takes time, and so does a long list of old keys.
@@ -205,7 +205,7 @@ impl<'a> Driver<'a> {
     }
 
     /// Returns the key and the options of a request.
-    fn options(&self, request: &Request) -> String {
+    fn options(&self, request: &KeyRequest) -> String {
         let key = self.name(request.key);
         let mode = match request.mode {
             Mode::Exclusive => None,

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expected::{Client, Exit, Expected, KeyView, View};
-use super::steps::{Ending, IfFence, KEYS, Mode, Name, Once, Request, Run, SLOTS, Step, Terms, Window};
+use super::steps::{Ending, IfFence, KEYS, KeyRequest, Mode, Name, Once, Run, SLOTS, Step, Terms, Window};
 
 const USAGE: i32 = 64;
 const BUSY: i32 = 75;
@@ -148,7 +148,7 @@ impl Reference {
                 self.expected.push(Expected::Forgets);
             }
             Step::Wait(key) => {
-                let is_free = self.admits(key, Request::default(), &[]);
+                let is_free = self.admits(key, KeyRequest::default(), &[]);
                 self.expected.push(Expected::Exit(if is_free { 0 } else { BUSY }));
             }
             Step::Overdue(pattern) => {
@@ -202,14 +202,14 @@ impl Reference {
     /// Returns whether the owner of a run has lost a lease on one of its keys, and the run has no other lease to enter.
     fn has_lost_lease(&self, OpenRun { options, ancestors, .. }: &OpenRun) -> bool {
         let requests =
-            || options.or.into_iter().chain([options.request.key]).map(|key| Request { key, ..options.request });
+            || options.or.into_iter().chain([options.request.key]).map(|key| KeyRequest { key, ..options.request });
         let has_lease =
-            |request: Request| self.owned(request).or_else(|| self.enclosing(request.key, ancestors)).is_some();
+            |request: KeyRequest| self.owned(request).or_else(|| self.enclosing(request.key, ancestors)).is_some();
         requests().any(|request| self.has_ended(request)) && !requests().any(has_lease)
     }
 
     /// Returns whether the owner of a request has acquired the key, and no longer has that lease.
-    fn has_ended(&self, request: Request) -> bool {
+    fn has_ended(&self, request: KeyRequest) -> bool {
         request.terms.owner.is_some_and(|owner| self.owners.contains(&(request.key, owner)))
             && self.owned(request).is_none()
     }
@@ -220,8 +220,8 @@ impl Reference {
         let is_passed_over = |key| !is_inherited(key) && !request.terms.ignore_pause && !self.pauses_of(key).is_empty();
         let mut keys: Vec<Name> = options.or.into_iter().flat_map(|or| [request.key, or]).collect();
         keys.retain(|key| self.admits(key, request, ancestors) && !is_passed_over(key));
-        keys.retain(|key| is_inherited(key) || !self.has_ended(Request { key, ..request }));
-        keys.sort_by_key(|key| (!is_inherited(key), self.owned(Request { key, ..request }).is_none()));
+        keys.retain(|key| is_inherited(key) || !self.has_ended(KeyRequest { key, ..request }));
+        keys.sort_by_key(|key| (!is_inherited(key), self.owned(KeyRequest { key, ..request }).is_none()));
         keys
     }
 
@@ -230,7 +230,7 @@ impl Reference {
             (run.options.request.key, run.options.or) = (key, None);
         }
         for key in run.options.keys() {
-            self.grant(run.client, Request { key, ..run.options.request }, &run.ancestors);
+            self.grant(run.client, KeyRequest { key, ..run.options.request }, &run.ancestors);
         }
         if run.options.once == Some(Once::Schedule) {
             *self.starts.entry(run.options.request.key).or_default() += 1;
@@ -275,7 +275,7 @@ impl Reference {
         self.leave(client);
         let sequences = self.sequences.clone();
         for key in options.keys() {
-            let request = Request { key, min_hold: false, ..options.request };
+            let request = KeyRequest { key, min_hold: false, ..options.request };
             if self.is_refused(request) {
                 return self.expected.push(Expected::Exits(client, Exit::Code(BUSY)));
             }
@@ -299,7 +299,7 @@ impl Reference {
         }
     }
 
-    fn acquire(&mut self, request: Request, has_keeper: bool) {
+    fn acquire(&mut self, request: KeyRequest, has_keeper: bool) {
         let client = self.new_client();
         if let Some(index) = self.owned(request).filter(|index| has_keeper || self.leases[*index].has_keeper) {
             // A process shares no lease with another one, whose end would end it.
@@ -337,12 +337,13 @@ impl Reference {
 
     /// Returns whether a keeper holds the lease of an owner. Only its own script may release that by name.
     fn is_kept_for(&self, key: Name, owner: Name) -> bool {
-        let request = Request { key, terms: Terms { owner: Some(owner), ..Terms::default() }, ..Request::default() };
+        let request =
+            KeyRequest { key, terms: Terms { owner: Some(owner), ..Terms::default() }, ..KeyRequest::default() };
         self.owned(request).is_some_and(|index| self.leases[index].has_keeper)
     }
 
-    fn replace(&mut self, request: Request) {
-        let (client, Request { key, terms, .. }) = (self.new_client(), request);
+    fn replace(&mut self, request: KeyRequest) {
+        let (client, KeyRequest { key, terms, .. }) = (self.new_client(), request);
         self.expected.push(Expected::Launch { client, parent: None, waits: true });
         if self.has_ended(request) {
             return self.expected.push(Expected::Exits(client, Exit::Code(LOST)));
@@ -413,11 +414,11 @@ impl Reference {
     }
 
     /// Returns whether a client inside these runs gets the key at once.
-    fn admits(&self, key: Name, request: Request, ancestors: &[Client]) -> bool {
+    fn admits(&self, key: Name, request: KeyRequest, ancestors: &[Client]) -> bool {
         if request.if_fence == Some(IfFence::Wrong) {
             return false;
         }
-        let request = Request { key, ..request };
+        let request = KeyRequest { key, ..request };
         if let Some(index) = self.enclosing(key, ancestors) {
             let lease = &self.leases[index];
             let is_around = |level: &Client| *level == lease.outermost || ancestors.contains(level);
@@ -447,17 +448,17 @@ impl Reference {
     }
 
     /// Returns whether a request may add a level to a lease. Builds that only wait do not supersede it.
-    fn may_enter(&self, index: usize, request: Request) -> bool {
+    fn may_enter(&self, index: usize, request: KeyRequest) -> bool {
         [Mode::Exclusive, request.mode].contains(&self.leases[index].mode) && !self.is_superseded(request, None)
     }
 
-    fn is_superseded(&self, request: Request, waiting: Option<u64>) -> bool {
+    fn is_superseded(&self, request: KeyRequest, waiting: Option<u64>) -> bool {
         let highest = self.sequences.get(request.key).copied().max(waiting);
         request.terms.sequence.is_some_and(|own| Some(own) < highest)
     }
 
     /// Returns whether a request that is not nested gives up at once, even if it may wait.
-    fn is_refused(&self, request: Request) -> bool {
+    fn is_refused(&self, request: KeyRequest) -> bool {
         match self.owned(request) {
             Some(index) if self.leases[index].levels.len() == 1 => !self.may_enter(index, request),
             Some(_) => self.is_superseded(request, None),
@@ -472,7 +473,7 @@ impl Reference {
     }
 
     /// Returns the index of the lease that a script has acquired for the owner of a request, and has not released.
-    fn owned(&self, Request { key, terms, .. }: Request) -> Option<usize> {
+    fn owned(&self, KeyRequest { key, terms, .. }: KeyRequest) -> Option<usize> {
         self.leases.iter().position(|lease| {
             let is_held = lease.is_of_script && lease.levels.contains(&lease.outermost);
             is_held && lease.key == key && lease.owner.is_some() && lease.owner == terms.owner
@@ -486,8 +487,8 @@ impl Reference {
         })
     }
 
-    fn grant(&mut self, client: Client, request: Request, ancestors: &[Client]) {
-        let Request { key, mode, min_hold, terms, .. } = request;
+    fn grant(&mut self, client: Client, request: KeyRequest, ancestors: &[Client]) {
+        let KeyRequest { key, mode, min_hold, terms, .. } = request;
         self.sequences.extend(terms.sequence.map(|number| (key, number)));
         if let Some(index) = self.enclosing(key, ancestors).or_else(|| self.owned(request)) {
             if self.enclosing(key, ancestors).is_none() {

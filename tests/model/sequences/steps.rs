@@ -32,10 +32,10 @@ pub(super) enum Step {
         ending: Ending,
     },
     /// Starts a run with `--replace`, unless another run waits. It is cancelled if it would have to go on waiting.
-    Replace(Request),
-    Acquire(Request),
+    Replace(KeyRequest),
+    Acquire(KeyRequest),
     /// Starts a process, and calls `dlock acquire --while` for it.
-    Keep(Request),
+    Keep(KeyRequest),
     /// Ends a process for which a keeper has got a key.
     EndProcess {
         process: usize,
@@ -76,7 +76,7 @@ pub(super) enum Step {
 
 /// The options that `dlock run` and `dlock acquire` share.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Request {
+pub(super) struct KeyRequest {
     pub(super) key: Name,
     pub(super) mode: Mode,
     pub(super) min_hold: bool,
@@ -96,7 +96,7 @@ pub(super) struct Terms {
 /// The options of `dlock run`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Run {
-    pub(super) request: Request,
+    pub(super) request: KeyRequest,
     pub(super) also: Option<Name>,
     pub(super) or: Option<Name>,
     pub(super) once: Option<Once>,
@@ -191,7 +191,7 @@ impl Run {
 /// Returns the steps that show the state after a sequence. Only a run that may be left out shows a success.
 pub(super) fn final_checks() -> impl Iterator<Item = Step> {
     let job = |once, key| {
-        let run = Run { request: Request { key, ..Request::default() }, once: Some(once), ..Run::default() };
+        let run = Run { request: KeyRequest { key, ..KeyRequest::default() }, once: Some(once), ..Run::default() };
         Step::Run(run, Some(Ending::Success))
     };
     let jobs = [Once::Per, Once::Schedule].into_iter().flat_map(move |once| KEYS.map(|key| job(once, key)));
@@ -202,13 +202,13 @@ pub(super) fn final_checks() -> impl Iterator<Item = Step> {
 pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
     // Random steps seldom build these situations.
     let nested = (run(abilities), run(abilities), maybe(0.7, end())).prop_map(|(outer, inner, end)| {
-        let request = Request { key: outer.request.key, ..inner.request };
+        let request = KeyRequest { key: outer.request.key, ..inner.request };
         let inner = valid(Run { request, inside: Some(0), once: None, ..inner });
         [Step::Run(outer, None), Step::Run(inner, None)].into_iter().chain(end).collect()
     });
     let blocked = (run(abilities), select(&KEYS[1..]), maybe(0.5, name())).prop_map(|(waiter, key, pause)| {
-        let holder = Run { request: Request { key, ..Request::default() }, ..Run::default() };
-        let request = Request { if_fence: None, ..waiter.request };
+        let holder = Run { request: KeyRequest { key, ..KeyRequest::default() }, ..Run::default() };
+        let request = KeyRequest { if_fence: None, ..waiter.request };
         let also = Some(if request.key == key { KEYS[0] } else { key });
         let waiter = valid(Run { request, also, or: None, waits: true, inside: None, ..waiter });
         [Step::Run(holder, None), Step::Run(waiter, None)].into_iter().chain(pause.map(Step::Pause)).collect()
@@ -216,7 +216,8 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
     let resumed = (name(), name()).prop_map(|(paused, resumed)| vec![Step::Pause(paused), Step::Resume(resumed)]);
     let attempts = proptest::collection::vec((limits(), chance(0.3), maybe(0.8, ending())), 2..5);
     let retried = (key(), attempts).prop_map(|(key, attempts)| {
-        let job = Run { request: Request { key, ..Request::default() }, once: Some(Once::Schedule), ..Run::default() };
+        let job =
+            Run { request: KeyRequest { key, ..KeyRequest::default() }, once: Some(Once::Schedule), ..Run::default() };
         let runs = attempts.into_iter().map(|(limits, waits, ending)| Step::Run(Run { limits, waits, ..job }, ending));
         runs.chain([Step::Overdue(key)]).collect()
     });
@@ -229,10 +230,12 @@ pub(super) fn sequence(abilities: Abilities) -> impl Strategy<Value = Vec<Step>>
 
 /// Generates the situations in which terms matter.
 fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
-    let on = |key, run: Run| Run { request: Request { key, ..run.request }, also: None, or: None, inside: None, ..run };
+    let on =
+        |key, run: Run| Run { request: KeyRequest { key, ..run.request }, also: None, or: None, inside: None, ..run };
     let owned = (request(abilities), owner(), run(abilities), maybe(0.3, ending()), chance(0.3)).prop_map(
         move |(request, owner, run, ending, is_repeated)| {
-            let named = |request: Request| Request { terms: Terms { owner: Some(owner), ..request.terms }, ..request };
+            let named =
+                |request: KeyRequest| KeyRequest { terms: Terms { owner: Some(owner), ..request.terms }, ..request };
             let run = valid(on(request.key, Run { request: named(run.request), ..run }));
             let again = is_repeated.then_some(Step::Acquire(run.request));
             [Step::Acquire(named(request)), Step::Run(run, ending)].into_iter().chain(again).collect()
@@ -247,7 +250,7 @@ fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
     );
     let kept = (request(abilities), maybe(0.6, owner()), run(abilities), maybe(0.5, ending()), 0..6).prop_map(
         move |(request, owner, run, ending, last)| {
-            let named = |request: Request| Request { terms: Terms { owner, ..request.terms }, ..request };
+            let named = |request: KeyRequest| KeyRequest { terms: Terms { owner, ..request.terms }, ..request };
             let (key, run) = (request.key, valid(on(request.key, Run { request: named(run.request), ..run })));
             let last = match last {
                 0 => Step::Keep(run.request),
@@ -262,7 +265,7 @@ fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
     let obstacle = move |key| {
         prop_oneof![
             Just(Step::Pause(key)),
-            request(abilities).prop_map(move |request| Step::Acquire(Request { key, ..request })),
+            request(abilities).prop_map(move |request| Step::Acquire(KeyRequest { key, ..request })),
             run(abilities).prop_map(move |run| Step::Run(valid(on(key, run)), None)),
         ]
     };
@@ -277,7 +280,7 @@ fn pipeline(abilities: Abilities) -> impl Strategy<Value = Vec<Step>> {
         move |((key, holder), request)| {
             let mode = if request.mode == Mode::Shared { Mode::Exclusive } else { request.mode };
             let terms = Terms { owner: None, first: true, ..request.terms };
-            let replace = Step::Replace(Request { key, mode, if_fence: None, terms, ..request });
+            let replace = Step::Replace(KeyRequest { key, mode, if_fence: None, terms, ..request });
             vec![holder, if abilities.keeps_order { replace } else { Step::Status }]
         },
     );
@@ -328,7 +331,7 @@ fn limits() -> impl Strategy<Value = Limits> {
 fn valid(run: Run) -> Run {
     let run = if run.or.is_some_and(|key| key != run.request.key) {
         let terms = Terms { sequence: None, first: false, ..run.request.terms };
-        Run { request: Request { if_fence: None, terms, ..run.request }, also: None, once: None, ..run }
+        Run { request: KeyRequest { if_fence: None, terms, ..run.request }, also: None, once: None, ..run }
     } else {
         Run { or: None, ..run }
     };
@@ -338,7 +341,7 @@ fn valid(run: Run) -> Run {
     let terms = run.request.terms;
     let terms = if also.is_some() { Terms { sequence: None, owner: None, ..terms } } else { terms };
     Run {
-        request: Request { terms, ..run.request },
+        request: KeyRequest { terms, ..run.request },
         also,
         once: run.once.filter(|_| run.request.mode == Mode::Exclusive && terms.owner.is_none()),
         waits: run.waits && !has_fence && run.inside.is_none(),
@@ -346,13 +349,13 @@ fn valid(run: Run) -> Run {
     }
 }
 
-fn request(abilities: Abilities) -> impl Strategy<Value = Request> {
+fn request(abilities: Abilities) -> impl Strategy<Value = KeyRequest> {
     let mode = prop_oneof![5 => Just(Mode::Exclusive), 1 => Just(Mode::Shared), 1 => Just(Mode::Slots)];
     let if_fence = maybe(0.1, select(&[IfFence::Current, IfFence::Current, IfFence::Wrong][..]));
     (key(), mode, chance(0.12), if_fence, terms(abilities)).prop_map(move |(key, mode, min_hold, if_fence, terms)| {
         // A quorum compares the fence before it looks at the owner, and other stores afterwards.
         let if_fence = if_fence.filter(|fence| *fence == IfFence::Current || terms.owner.is_none());
-        Request {
+        KeyRequest {
             key,
             mode: if abilities.shares_keys { mode } else { Mode::Exclusive },
             min_hold,
