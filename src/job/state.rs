@@ -214,7 +214,7 @@ impl<'a> JobState<'a> {
         // A run that the last one has kept out may note that just after its end, or during its `--min-hold`.
         let is_later = |run: &&RefusedRun| {
             last_run
-                .is_none_or(|end| run.at > end.at && !run.by.as_ref().is_some_and(|by| by.is_same_process(&end.info)))
+                .is_none_or(|end| run.at > end.at && !run.by.as_deref().is_some_and(|by| by.is_same_process(&end.info)))
         };
         self.skips().filter(|_| self.schedule().is_none()).filter(is_later).last()
     }

@@ -146,7 +146,7 @@ pub struct Event {
     pub ending: Option<CommandExit>,
     /// The user who unlocked the lease, if it was not the holder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<OwnerInfo>,
+    pub by: Option<Box<OwnerInfo>>,
     /// Whether the lease was given back before it was used, because the key was paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
@@ -186,7 +186,7 @@ impl Event {
     }
 
     pub(super) fn by(self, by: &OwnerInfo) -> Self {
-        Self { by: Some(by.clone()), ..self }
+        Self { by: Some(Box::new(by.clone())), ..self }
     }
 
     /// Returns how many events a record keeps while this is the last one.

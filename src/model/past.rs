@@ -53,7 +53,7 @@ impl Record {
     #[must_use]
     pub fn unlocked_by(&self, lease: LeaseId) -> Option<&OwnerInfo> {
         let is_unlock = |event: &&Event| event.lease == lease.short() && event.by.is_some();
-        self.interventions.iter().chain(&self.events).rev().find(is_unlock).and_then(|event| event.by.as_ref())
+        self.interventions.iter().chain(&self.events).rev().find(is_unlock).and_then(|event| event.by.as_deref())
     }
 
     /// Returns the time of the oldest event, if newer ones have pushed others out.

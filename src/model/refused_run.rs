@@ -18,7 +18,7 @@ pub struct RefusedRun {
     pub info: OwnerInfo,
     /// The holder, the user who paused the key, or the run that has done the work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<OwnerInfo>,
+    pub by: Option<Box<OwnerInfo>>,
     /// The number of refusals up to this one since the key was granted for the `grants`th time.
     pub(super) count: u64,
     /// The number of grants before this refusal.
@@ -35,7 +35,7 @@ impl RefusedRun {
             at: Timestamp::default(),
             reason: reason.into(),
             info: info.without_process(),
-            by: by.map(OwnerInfo::without_process),
+            by: by.map(|by| Box::new(by.without_process())),
             count: 0,
             grants: 0,
             unknown: Unknown::new(),

@@ -163,7 +163,7 @@ pub(crate) fn event_json(event: &Event) -> Value {
         "held_ms": held,
         "exit": ending.exit,
         "signal": ending.signal,
-        "by": event.by.as_ref().map(operator),
+        "by": event.by.as_deref().map(operator),
     });
     if ending.stopped {
         object["stopped"] = true.into();
@@ -193,7 +193,7 @@ pub(crate) fn info(info: &OwnerInfo) -> Value {
 /// Returns a run that did not get the key.
 pub(crate) fn refusal_json(run: &RefusedRun) -> Value {
     let mut object = info(&run.info);
-    add(&mut object, &json!({ "at": time(run.at), "reason": run.reason, "by": run.by.as_ref().map(operator) }));
+    add(&mut object, &json!({ "at": time(run.at), "reason": run.reason, "by": run.by.as_deref().map(operator) }));
     object
 }
 

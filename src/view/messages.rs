@@ -225,7 +225,7 @@ fn others(holders: &[Holder]) -> String {
 
 /// Returns why a run did not get the key, say `skipped: held by web3 pid 4121 (alice)`.
 pub(crate) fn refusal(run: &RefusedRun) -> String {
-    let by = run.by.as_ref().map_or_else(|| "another run".into(), OwnerInfo::with_note);
+    let by = run.by.as_deref().map_or_else(|| "another run".into(), OwnerInfo::with_note);
     let why = match run.skip_reason() {
         SkipReason::Held => format!("held by {by}"),
         SkipReason::Cooling => format!("still taken by --min-hold of {by}"),

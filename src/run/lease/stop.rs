@@ -99,7 +99,7 @@ impl Skip {
         let Some(further) = self.traces.first().filter(|trace| trace.key != main.key) else { return };
         let mut options = main.clone();
         options.requester.busy_key = Some(further.key.clone());
-        let trace = Trace::new(&options, &self.reason, further.run.by.as_ref());
+        let trace = Trace::new(&options, &self.reason, further.run.by.as_deref());
         self.traces.insert(0, trace);
     }
 

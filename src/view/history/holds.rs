@@ -114,8 +114,8 @@ impl<'a> HoldHistory<'a> {
 
     /// Returns how the hold ended, or its current state.
     pub(super) fn outcome(&self) -> String {
-        let by = |event: &Event| event.by.as_ref().map_or_else(|| "an unknown user".into(), OwnerInfo::with_note);
-        let is_replacement = |event: &Event| event.by.as_ref().is_some_and(|by| by.terms.replace);
+        let by = |event: &Event| event.by.as_deref().map_or_else(|| "an unknown user".into(), OwnerInfo::with_note);
+        let is_replacement = |event: &Event| event.by.as_deref().is_some_and(|by| by.terms.replace);
         let stop =
             |event: &Event| format!("{} by {}", if is_replacement(event) { "replaced" } else { "unlocked" }, by(event));
         let revoked_by = self.find(&EventKind::Revoked).map(stop);
