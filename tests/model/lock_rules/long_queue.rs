@@ -128,7 +128,7 @@ impl<B: Transact> Comparison<'_, B> {
     /// Returns the connection of a client, with the present time.
     fn store_of(&self, level: LevelId) -> Arc<B> {
         let store = &self.present[&level].1;
-        (self.set_clock)(&store, Some(self.now));
+        (self.set_clock)(store, Some(self.now));
         Arc::clone(store)
     }
 
