@@ -212,7 +212,7 @@ mod tests {
     fn a_url_names_members_a_login_and_a_prefix() {
         let at = parse("etcds://bob:p%40s%2Fs@E1.Example:7000,[::1],c?prefix=/team/locks/&ca=ca.pem").expect("a URL");
         let hosts = [("e1.example", 7000), ("::1", 2379), ("c", 2379)];
-        assert_eq!(at.hosts, hosts.map(|(host, port)| Endpoint::Tcp(host.into(), port)));
+        assert_eq!(at.hosts, hosts.map(|(host, port)| Endpoint::Tcp { host: host.into(), port }));
         assert!(
             at.credentials
                 .as_ref()

@@ -108,7 +108,7 @@ impl Address {
             (None, false) => default_servers(options, environment)?,
         };
         for server in &mut hosts {
-            if let Endpoint::Tcp(_, port @ NO_PORT) = server {
+            if let Endpoint::Tcp { port: port @ NO_PORT, .. } = server {
                 *port = default_port(options, environment)?;
             }
         }
@@ -168,7 +168,7 @@ fn default_servers(options: &Options, environment: Environment) -> Result<Vec<En
         None | Some("" | "localhost") => {}
         // MariaDB tries the hosts of a list in turn.
         Some(list) if list.contains(',') => return list.split(',').map(|text| host(text, NO_PORT)).collect(),
-        Some(name) => return Ok(vec![Endpoint::Tcp(name.to_owned(), NO_PORT)]),
+        Some(name) => return Ok(vec![Endpoint::Tcp { host: name.to_owned(), port: NO_PORT }]),
     }
     let socket = if protocol == Some("tcp") {
         None
@@ -177,7 +177,7 @@ fn default_servers(options: &Options, environment: Environment) -> Result<Vec<En
         let found = named.or_else(|| SOCKETS.iter().map(PathBuf::from).find(|socket| socket.exists()));
         found.or_else(|| protocol.map(|_| SOCKETS[0].into()))
     };
-    Ok(vec![socket.map_or_else(|| Endpoint::Tcp("localhost".into(), NO_PORT), Endpoint::Unix)])
+    Ok(vec![socket.map_or_else(|| Endpoint::Tcp { host: "localhost".into(), port: NO_PORT }, Endpoint::Unix)])
 }
 
 #[cfg(test)]
@@ -201,7 +201,10 @@ mod tests {
     #[test]
     fn a_url_names_hosts_a_login_a_database_and_a_table() {
         let address = parse("mysql://bob:p%40s%2Fs@Db:7,[::1]/work?prefix=team.locks").expect("a URL");
-        assert_eq!(address.hosts, [Endpoint::Tcp("db".into(), 7), Endpoint::Tcp("::1".into(), 3306)]);
+        assert_eq!(
+            address.hosts,
+            [Endpoint::Tcp { host: "db".into(), port: 7 }, Endpoint::Tcp { host: "::1".into(), port: 3306 }]
+        );
         let access = &address.access;
         assert_eq!((&*access.user, &**access.password.expose(), &*access.database), ("bob", "p@s/s", "work"));
         assert_eq!(address.identity(), "mysql://[::1]:3306,db:7/work?prefix=team.locks");
@@ -215,7 +218,7 @@ mod tests {
         let address = address.expect("a URL");
         assert_eq!(
             (address.access.password.expose().as_str(), &address.hosts[..]),
-            ("x", &[Endpoint::Tcp("h".into(), 9)][..])
+            ("x", &[Endpoint::Tcp { host: "h".into(), port: 9 }][..])
         );
         let address = parse("mysql://u@localhost/d?socket=s").expect("a URL");
         assert_eq!(address.hosts, [Endpoint::Unix("/here/s".into())]);

@@ -288,7 +288,7 @@ mod tests {
     }
 
     fn tcp(host: &str, port: u16) -> Endpoint {
-        Endpoint::Tcp(host.into(), port)
+        Endpoint::Tcp { host: host.into(), port }
     }
 
     #[test]

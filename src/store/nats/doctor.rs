@@ -187,9 +187,9 @@ impl NatsBackend {
 
 /// Asks the server's monitoring port. Returns `None` if the port does not answer.
 fn monitored(server: &Endpoint) -> Option<Monitored> {
-    let Endpoint::Tcp(host, port) = server else { return None };
+    let Endpoint::Tcp { host, port } = server else { return None };
     let until = BootInstant::now().after(MONITOR_TIMEOUT);
-    let monitor = Endpoint::Tcp(host.clone(), port.checked_add(MONITOR_PORT_OFFSET)?);
+    let monitor = Endpoint::Tcp { host: host.clone(), port: port.checked_add(MONITOR_PORT_OFFSET)? };
     let mut socket = DeadlineSocket::over(monitor.connect(until).ok()?, until);
     socket.write_all(format!("GET /varz HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes()).ok()?;
     let mut reply = String::new();

@@ -75,7 +75,7 @@ pub(in crate::store) fn endpoint_of(url: &Uri) -> Option<Endpoint> {
         "https" => 443,
         _ => return None,
     };
-    Some(Endpoint::Tcp(url.host()?.trim_matches(['[', ']']).into(), url.port_u16().unwrap_or(usual)))
+    Some(Endpoint::Tcp { host: url.host()?.trim_matches(['[', ']']).into(), port: url.port_u16().unwrap_or(usual) })
 }
 
 /// A connection to a server. A request opens it, and opens it again if the server has closed it before.
@@ -246,7 +246,7 @@ impl Connector for Dialer {
 
     fn connect(&self, details: &ConnectionDetails, _: Option<()>) -> Result<Option<Wire>, ureq::Error> {
         let until = lock(&self.exchange).until;
-        let Some(ref server @ Endpoint::Tcp(ref host, port)) = endpoint_of(details.uri) else {
+        let Some(ref server @ Endpoint::Tcp { ref host, port }) = endpoint_of(details.uri) else {
             return Err(ureq::Error::BadUri(String::new()));
         };
         let invalid = |message: String| ureq::Error::Other(message.into());

@@ -36,7 +36,7 @@ pub(in crate::store) enum ProxyRules {
 impl Proxy {
     /// Returns the proxy for TLS connections to `host`, or `None` if they are direct.
     pub(super) fn for_host(host: &str, port: u16, rules: ProxyRules) -> Result<Option<Self>, String> {
-        if rules == ProxyRules::Go && Endpoint::Tcp(host.into(), port).is_local() {
+        if rules == ProxyRules::Go && (Endpoint::Tcp { host: host.into(), port }).is_local() {
             return Ok(None);
         }
         let read = |[lower, upper]: [&str; 2]| {
@@ -62,7 +62,10 @@ impl Proxy {
             return None;
         }
         Some(Self {
-            endpoint: Endpoint::Tcp(uri.host()?.trim_matches(['[', ']']).into(), uri.port_u16().unwrap_or(80)),
+            endpoint: Endpoint::Tcp {
+                host: uri.host()?.trim_matches(['[', ']']).into(),
+                port: uri.port_u16().unwrap_or(80),
+            },
             login: login.map(|(login, _)| BASE64_STANDARD.encode(percent_decode_str(login).collect::<Vec<_>>())),
         })
     }

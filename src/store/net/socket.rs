@@ -25,7 +25,7 @@ const DISTANT_LOGIN: Duration = Duration::from_millis(1500);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Endpoint {
     /// A host and a port. An IPv6 address has no brackets here.
-    Tcp(String, u16),
+    Tcp { host: String, port: u16 },
     /// A Unix socket.
     Unix(PathBuf),
 }
@@ -34,7 +34,7 @@ impl Endpoint {
     /// Returns whether the name shows that the server is on this host.
     #[cfg(feature = "http")]
     pub(in crate::store) fn is_local(&self) -> bool {
-        let Self::Tcp(host, _) = self else { return true };
+        let Self::Tcp { host, .. } = self else { return true };
         host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
     }
 
@@ -42,7 +42,7 @@ impl Endpoint {
     pub(in crate::store) fn connect(&self, until: BootInstant) -> io::Result<Socket> {
         match self {
             Self::Unix(path) => unix(path, until),
-            Self::Tcp(host, port) => Ok(tcp(host, *port, false, until)?.0),
+            Self::Tcp { host, port } => Ok(tcp(host, *port, false, until)?.0),
         }
     }
 
@@ -55,7 +55,7 @@ impl Endpoint {
     ) -> io::Result<(Socket, Option<Socket>)> {
         match self {
             Self::Unix(path) => Ok((unix(path, until)?, None)),
-            Self::Tcp(host, port) => tcp(host, *port, twice, until),
+            Self::Tcp { host, port } => tcp(host, *port, twice, until),
         }
     }
 }
@@ -63,8 +63,8 @@ impl Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(host, port) if host.contains(':') => write!(f, "[{host}]:{port}"),
-            Self::Tcp(host, port) => write!(f, "{host}:{port}"),
+            Self::Tcp { host, port } if host.contains(':') => write!(f, "[{host}]:{port}"),
+            Self::Tcp { host, port } => write!(f, "{host}:{port}"),
             Self::Unix(path) => write!(f, "{}", path.display()),
         }
     }

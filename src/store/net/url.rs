@@ -179,7 +179,7 @@ pub(in crate::store) fn host(text: &str, default_port: u16) -> Result<Endpoint, 
         None => return Err("only ':PORT' may follow an IPv6 address".into()),
         Some(port) => port.parse().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535")?,
     };
-    Ok(Endpoint::Tcp(name.to_lowercase(), port))
+    Ok(Endpoint::Tcp { host: name.to_lowercase(), port })
 }
 
 /// Parses the parameters after the `?`. Each name may occur once.

@@ -332,8 +332,8 @@ fn node_address(node: &Endpoint, named: &Value) -> Option<Endpoint> {
 /// A node that does not know its own host name leaves it out. Then the host is the one at which the node was reached.
 fn endpoint(node: &Endpoint, host: &str, port: u16) -> Endpoint {
     match node {
-        Endpoint::Tcp(own, _) if ["", "?"].contains(&host) => Endpoint::Tcp(own.clone(), port),
-        _ => Endpoint::Tcp(host.to_lowercase(), port),
+        Endpoint::Tcp { host: own, .. } if ["", "?"].contains(&host) => Endpoint::Tcp { host: own.clone(), port },
+        _ => Endpoint::Tcp { host: host.to_lowercase(), port },
     }
 }
 

@@ -56,7 +56,7 @@ impl Connection {
         let wire = |socket| DeadlineSocket { socket, until, hurry: cancel.clone() };
         let stream = match (server, &access.tls) {
             (Endpoint::Unix(_), _) | (_, None) => Stream::Plain(wire(server.connect(until)?)),
-            (Endpoint::Tcp(host, _), Some(tls)) => {
+            (Endpoint::Tcp { host, .. }, Some(tls)) => {
                 let name = access.tls_name.as_ref().unwrap_or(host);
                 let session = config.session(name, || tls::read(tls)).map_err(RequestError::Config)?;
                 Stream::tls(session, wire(server.connect(until)?))

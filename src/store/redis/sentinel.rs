@@ -169,7 +169,7 @@ pub(super) fn parse_master(replies: &[Value]) -> Result<NamedMaster, RequestErro
     let [host, port] = texts[..] else { return Err(RequestError::Protocol) };
     let port = port.parse().map_err(|_| RequestError::Protocol)?;
     let epoch = field(master, "config-epoch").and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
-    Ok(Some((epoch, Endpoint::Tcp(host.to_lowercase(), port))))
+    Ok(Some((epoch, Endpoint::Tcp { host: host.to_lowercase(), port })))
 }
 
 /// Returns a field of a sentinel's reply, which is a list of names and values.

@@ -89,7 +89,7 @@ impl ServerList {
         }
         let (host, port) = name.rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let server = Endpoint::Tcp(host, port.parse().ok()?);
+        let server = Endpoint::Tcp { host, port: port.parse().ok()? };
         let label = Some("former node".into());
         Some(Address { servers: Servers::One(server), label, ..self.addresses.first()?.clone() })
     }

@@ -176,7 +176,7 @@ fn endpoint(url: &Url, port: u16) -> Result<Endpoint, String> {
         Some(Host::Ipv6(ip)) => ip.to_string(),
         Some(host) => decode(&host.to_string())?.to_lowercase(),
     };
-    Ok(Endpoint::Tcp(host, url.port().unwrap_or(port)))
+    Ok(Endpoint::Tcp { host, port: url.port().unwrap_or(port) })
 }
 
 fn socket(url: &Url) -> Result<Endpoint, String> {
@@ -346,7 +346,7 @@ mod tests {
     }
 
     fn one(host: &str, port: u16) -> Servers {
-        Servers::One(Endpoint::Tcp(host.into(), port))
+        Servers::One(Endpoint::Tcp { host: host.into(), port })
     }
 
     #[test]
@@ -407,7 +407,7 @@ mod tests {
         let text = "redis+sentinel://bob:a%2Cb@S1:7000,s2,[::1]:7001/my%20master/3?prefix=p&sentinel_user=u&sentinel_password=s3cret";
         let at = parse(text).expect("a URL");
         let Servers::Sentinel(sentinels) = &at.servers else { panic!("{at:?}") };
-        let endpoint = |host: &str, port| Endpoint::Tcp(host.into(), port);
+        let endpoint = |host: &str, port| Endpoint::Tcp { host: host.into(), port };
         assert_eq!(sentinels.endpoints, [endpoint("s1", 7000), endpoint("s2", 26379), endpoint("::1", 7001)]);
         assert_eq!(
             (
@@ -452,7 +452,7 @@ mod tests {
     #[test]
     fn a_cluster_url_lists_some_of_its_nodes() {
         let at = parse("rediss+cluster://u:p@h2,h1:7000/?ca=ca.pem&wait_replicas=2").expect("a URL");
-        let nodes = [("h2", 6379), ("h1", 7000)].map(|(host, port)| Endpoint::Tcp(host.into(), port));
+        let nodes = [("h2", 6379), ("h1", 7000)].map(|(host, port)| Endpoint::Tcp { host: host.into(), port });
         assert_eq!((&at.servers, at.replicas), (&Servers::Cluster(nodes.into()), 2));
         assert_eq!(at.access.tls.as_ref().and_then(|tls| tls.ca.as_deref()), Some(Path::new("/here/ca.pem")));
         assert_eq!(at.identity(), "redis+cluster://h1:7000,h2:6379?prefix=dlock");

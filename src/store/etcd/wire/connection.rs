@@ -83,7 +83,7 @@ impl Connection {
         let socket = DeadlineSocket::over(socket, until);
         let mut speaks_grpc = protocol != Protocol::Gateway;
         let stream = match (server, &login.tls) {
-            (Endpoint::Tcp(host, _), Some(files)) => {
+            (Endpoint::Tcp { host, .. }, Some(files)) => {
                 let names: &[&[u8]] = if speaks_grpc { &[b"h2", b"http/1.1"] } else { &[] };
                 let session = config.session_for(host, names, || tls::read(files)).map_err(RequestError::Config)?;
                 let stream =

@@ -96,7 +96,7 @@ pub(in crate::store) fn connect(
         (_, SslMode::Disabled) => Channel::Plain,
         (_, SslMode::Preferred) if greeting.capabilities & CLIENT_SSL == 0 => Channel::Plain,
         _ if greeting.capabilities & CLIENT_SSL == 0 => return Err(RequestError::NoTls),
-        (Endpoint::Tcp(host, _), mode) => {
+        (Endpoint::Tcp { host, .. }, mode) => {
             let session = config.session(host, || address.tls_config()).map_err(RequestError::Config)?;
             connection.write_packet(&head(greeting.shared_capabilities() | CLIENT_SSL), until)?;
             connection = start_tls(connection, session)?;

@@ -103,10 +103,12 @@ fn connect(
 }
 
 fn start_tls(stream: Stream, server: &Endpoint, address: &Address, config: &TlsConfig) -> Result<Stream, RequestError> {
-    let (Stream::Plain(socket), Endpoint::Tcp(host, _)) = (stream, server) else { return Err(RequestError::Protocol) };
+    let (Stream::Plain(socket), Endpoint::Tcp { host, .. }) = (stream, server) else {
+        return Err(RequestError::Protocol);
+    };
     // A server that the URL does not name was announced without encryption. It has to prove a name of the URL.
     let in_url = address.hosts.iter().find(|known| *known == server).or(address.hosts.first());
-    let name = if let Some(Endpoint::Tcp(name, _)) = in_url { name } else { host };
+    let name = if let Some(Endpoint::Tcp { host: name, .. }) = in_url { name } else { host };
     let session = config.session(name, || tls::read(&address.tls)).map_err(RequestError::Config)?;
     Ok(tls::secured(socket, session)?)
 }

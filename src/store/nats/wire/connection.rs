@@ -471,7 +471,7 @@ impl ServerInfo {
         self.connect_urls.iter().filter_map(|address| {
             let (host, port) = address.rsplit_once(':')?;
             let host = host.trim_start_matches('[').trim_end_matches(']');
-            let endpoint = Endpoint::Tcp(host.to_owned(), port.parse().ok()?);
+            let endpoint = Endpoint::Tcp { host: host.to_owned(), port: port.parse().ok()? };
             let cluster = self.cluster.clone().filter(|_| !host.is_empty())?;
             Some(KnownServer { endpoint, cluster: Some(cluster) })
         })
@@ -518,7 +518,8 @@ mod tests {
             server.shutdown(std::net::Shutdown::Write).expect("it is open");
             let until = BootInstant::now().after(Duration::from_secs(60));
             let stream = Stream::Plain(DeadlineSocket::over(Socket::from(client), until));
-            let mut connection = Connection::over(&Endpoint::Tcp("h".into(), 1), stream, "_INBOX.a".into());
+            let mut connection =
+                Connection::over(&Endpoint::Tcp { host: "h".into(), port: 1 }, stream, "_INBOX.a".into());
             while let Ok(message) = connection.receive(until) {
                 if let Received::Message { payload, headers, .. } = message {
                     assert!(payload.len() + headers.len() <= 3 * input.len());

@@ -24,7 +24,7 @@ impl Server {
     /// Returns the name that the server's certificate must have.
     pub(in crate::store) fn certified_name(&self) -> String {
         match &self.endpoint {
-            Endpoint::Tcp(address, _) if self.host.starts_with('/') => address.clone(),
+            Endpoint::Tcp { host: address, .. } if self.host.starts_with('/') => address.clone(),
             _ => self.host.to_lowercase(),
         }
     }
@@ -88,11 +88,11 @@ fn server(host: String, address: String, port: &str) -> Result<Server, String> {
         // A link-local address names its interface behind a '%'.
         let bare = address.split('%').next().unwrap_or_default();
         bare.parse::<IpAddr>().map_err(|_| "'hostaddr' must be an IP address; use 'host' for a name")?;
-        Endpoint::Tcp(address.clone(), port)
+        Endpoint::Tcp { host: address.clone(), port }
     } else if host.starts_with('/') {
         Endpoint::Unix(Path::new(&host).join(format!(".s.PGSQL.{port}")))
     } else if has_host {
-        Endpoint::Tcp(host.to_lowercase(), port)
+        Endpoint::Tcp { host: host.to_lowercase(), port }
     } else {
         return Err("one of its hosts has no name".into());
     };

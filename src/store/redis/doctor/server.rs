@@ -228,7 +228,7 @@ impl ServerInfo {
     pub(super) fn replicas(&self) -> Vec<Endpoint> {
         let named = |line: &String| {
             let field = |name: &str| line.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
-            Some(Endpoint::Tcp(field("ip")?.to_lowercase(), field("port")?.parse().ok()?))
+            Some(Endpoint::Tcp { host: field("ip")?.to_lowercase(), port: field("port")?.parse().ok()? })
         };
         (0..).map_while(|number| self.info.get(&format!("slave{number}"))).filter_map(named).collect()
     }
