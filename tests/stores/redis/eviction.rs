@@ -171,7 +171,9 @@ fn a_new_queue_of_an_abandoned_key_has_no_ttl() {
         assert!(ttl("record") > 0);
         server.ask(&["DEL", &format!("dlock:{{k}}:{evicted}")]);
         // The first of these clients is a waiter that was frozen.
-        [3, 5, 6].into_iter().for_each(|number| acquire("k", number));
+        for number in [3, 5, 6] {
+            acquire("k", number);
+        }
         assert_eq!(["record", "queue", "waiters", "life"].map(ttl), [-1; 4], "without {evicted}");
     }
 }
