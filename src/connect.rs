@@ -188,9 +188,9 @@ impl From<ErrorKind> for Code {
 
 impl From<StoreError> for ExitError {
     fn from(mut error: StoreError) -> Self {
-        if error.kind() == ErrorKind::Unreachable {
+        if error.kind == ErrorKind::Unreachable {
             error.message.push_str("; check the store with 'dlock doctor'");
         }
-        Self { code: error.kind().into(), error: error.into() }
+        Self { code: error.kind.into(), error: error.into() }
     }
 }

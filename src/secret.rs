@@ -6,16 +6,16 @@ use std::fmt;
 ///
 /// It has no `Display`, and its `Debug` output hides the text. Only [`Secret::expose`] returns the text.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Secret<T = String>(T);
+pub(crate) struct Secret<T = String>(T);
 
 impl<T> Secret<T> {
     /// Wraps a text.
-    pub const fn new(text: T) -> Self {
+    pub(crate) const fn new(text: T) -> Self {
         Self(text)
     }
 
     /// Returns the text, to send it to a server or to pass it to a command.
-    pub const fn expose(&self) -> &T {
+    pub(crate) const fn expose(&self) -> &T {
         &self.0
     }
 }

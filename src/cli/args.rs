@@ -436,8 +436,7 @@ pub(crate) struct Man {
 }
 
 /// Returns whether any subcommand has an option of this name, with or without dashes before it.
-#[must_use]
-pub fn is_option(name: &str) -> bool {
+pub(crate) fn is_option(name: &str) -> bool {
     let name = name.trim_start_matches(['-', '\u{2013}', '\u{2014}', '\u{2212}']);
     let definition = Cli::command();
     let verbs = definition.get_subcommands().flat_map(Command::get_arguments);

@@ -7,4 +7,5 @@ mod lease_args;
 pub(crate) mod parser;
 mod suggestions;
 
-pub use self::args::{definition, is_option};
+pub use self::args::definition;
+pub(crate) use self::args::is_option;

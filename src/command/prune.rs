@@ -142,7 +142,7 @@ impl Pruning<'_> {
             let is_unused = |record: &Record| {
                 LastActivity::of(record) == *activity && rule.reason_to_spare(record, store.now()).is_none()
             };
-            store.delete_if(Cx::default(), key, &is_unused).map_err(|error| match error.kind() {
+            store.delete_if(Cx::default(), key, &is_unused).map_err(|error| match error.kind {
                 // The server would refuse all other keys, too.
                 ErrorKind::Refused => refusal.get_or_init(|| error).clone(),
                 _ => error,

@@ -75,7 +75,7 @@ impl EventLoop {
     ///
     /// # Errors
     /// If a signal handler cannot be installed.
-    pub fn listen_to_signals(&mut self) -> io::Result<PendingSignal> {
+    pub(crate) fn listen_to_signals(&mut self) -> io::Result<PendingSignal> {
         let sender = self.sender.clone();
         let (pending, reader) = handlers::listen(Some(Box::new(move || sender.send(Event::Signal(SIGINT)))))?;
         self.signals = Some(reader);
@@ -86,7 +86,7 @@ impl EventLoop {
     ///
     /// # Errors
     /// If a signal handler cannot be installed.
-    pub fn listen_to_signals_without_thread(&mut self) -> io::Result<PendingSignal> {
+    pub(crate) fn listen_to_signals_without_thread(&mut self) -> io::Result<PendingSignal> {
         let (pending, reader) = handlers::listen(None)?;
         self.signals = Some(reader);
         Ok(pending)
@@ -100,7 +100,7 @@ impl EventLoop {
 
     /// Runs `work` in the first wait from this time on, and again at the time that it returns. Without such a wait it never
     /// runs.
-    pub fn postpone(&mut self, at: BootInstant, work: impl FnMut() -> Option<BootInstant> + 'static) {
+    pub(crate) fn postpone(&mut self, at: BootInstant, work: impl FnMut() -> Option<BootInstant> + 'static) {
         self.postponed.push((at, Box::new(work)));
     }
 

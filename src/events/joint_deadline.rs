@@ -48,8 +48,7 @@ impl JointDeadline {
     }
 
     /// Returns the earliest deadline and its lease, or `None` if no lease ends by time.
-    #[must_use]
-    pub fn earliest(&self) -> Option<(Deadline, LeaseNumber)> {
+    pub(crate) fn earliest(&self) -> Option<(Deadline, LeaseNumber)> {
         self.0.iter().filter_map(|(lease, deadline)| Some(((*deadline)?, *lease))).min()
     }
 }

@@ -67,14 +67,12 @@ impl LeaseSet {
     }
 
     /// Returns the deadlines of all leases, as far as [`LeaseSet::apply`] has seen their renewals.
-    #[must_use]
-    pub const fn deadlines(&self) -> &JointDeadline {
+    pub(crate) const fn deadlines(&self) -> &JointDeadline {
         &self.deadlines
     }
 
     /// Returns the key of a lease that an event names.
-    #[must_use]
-    pub fn key_of(&self, number: LeaseNumber) -> Option<&Key> {
+    pub(crate) fn key_of(&self, number: LeaseNumber) -> Option<&Key> {
         self.leases.iter().find(|lease| lease.number == number).map(Lease::key)
     }
 
@@ -95,7 +93,7 @@ impl LeaseSet {
     /// Does the same as [`LeaseSet::keep`] once a heartbeat has something to do, in a wait of `events`.
     ///
     /// Most commands are shorter than that.
-    pub fn keep_later(&mut self, kill_after: Duration, events: &mut EventLoop) {
+    pub(crate) fn keep_later(&mut self, kill_after: Duration, events: &mut EventLoop) {
         for lease in &self.leases[self.kept..] {
             let heartbeat = heartbeat(lease, kill_after, events);
             events.postpone(heartbeat.begins_at(), move || heartbeat.start_or_retry());
@@ -140,7 +138,7 @@ impl LeaseSet {
     ///
     /// # Errors
     /// [`StoreError`] if the store does not answer, or cannot read a record.
-    pub fn check_earlier(&mut self) -> Result<(), StoreError> {
+    pub(crate) fn check_earlier(&mut self) -> Result<(), StoreError> {
         self.pause_watch = None;
         let Some((_, earlier @ [_, ..])) = self.leases.split_last() else { return Ok(()) };
         let keys: Vec<Key> = earlier.iter().map(|lease| lease.key.clone()).collect();
@@ -159,7 +157,7 @@ impl LeaseSet {
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot create one.
-    pub fn signs_of_life(&self) -> Result<Vec<OwnedFd>, StoreError> {
+    pub(crate) fn signs_of_life(&self) -> Result<Vec<OwnedFd>, StoreError> {
         self.leases.iter().filter_map(|lease| lease.sign_of_life().transpose()).collect()
     }
 

@@ -127,20 +127,20 @@ impl RepeatedRequest<'_> {
                 }
                 Err(error) => error,
             };
-            let is_timeout = error.kind() == ErrorKind::Unreachable && until.left() < MIN_TIMEOUT;
+            let is_timeout = error.kind == ErrorKind::Unreachable && until.left() < MIN_TIMEOUT;
             if is_timeout {
                 tries.close();
             } else {
                 self.log(&error);
-                let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind() };
+                let kind = if error.is_unknown() { ErrorKind::Unreachable } else { error.kind };
                 let kind = if self.store.connections().retry_after().is_zero() { kind } else { ErrorKind::Crowded };
                 tries.note_error(BootInstant::now(), (self.deadline)(), role, kind);
             }
             // A timeout says nothing about a store that has given a reason before, or if the try had little time.
-            let has_reason = errors.cause.as_ref().is_some_and(|(_, cause)| cause.kind() != ErrorKind::Unreachable);
+            let has_reason = errors.cause.as_ref().is_some_and(|(_, cause)| cause.kind != ErrorKind::Unreachable);
             let is_vain = is_timeout && (has_reason || until.since(sent) <= self.limits.failover_window);
             // A lost race may be one against another try.
-            let says_nothing = is_vain || error.kind() == ErrorKind::Contended;
+            let says_nothing = is_vain || error.kind == ErrorKind::Contended;
             errors.add(sent, error, says_nothing);
         }
     }

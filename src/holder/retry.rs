@@ -24,7 +24,6 @@ pub(crate) fn gave_up_on(error: StoreError, timeout: Duration) -> StoreError {
 }
 
 /// Returns `error` with a note that dlock gave up after `timeout`.
-#[must_use]
 pub(crate) fn timed_out(error: &StoreError, timeout: Duration) -> StoreError {
     let message = format!("{error}; gave up after {}", humantime::format_duration(timeout));
     StoreError { message, ..error.clone() }

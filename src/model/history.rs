@@ -56,8 +56,7 @@ pub struct CommandExit {
 
 impl CommandExit {
     /// Returns whether the command has done its work.
-    #[must_use]
-    pub fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         self.exit == Some(0) && !self.stopped && !self.also
     }
 
@@ -159,14 +158,12 @@ pub struct Event {
 
 impl Event {
     /// Returns whether both events report the same change, even if it was noticed at different times.
-    #[must_use]
-    pub fn tells_the_same_as(&self, other: &Self) -> bool {
+    pub(crate) fn tells_the_same_as(&self, other: &Self) -> bool {
         (&self.kind, &self.lease, self.fence) == (&other.kind, &other.lease, other.fence)
     }
 
     /// Returns whether the job of the key has succeeded, and held the key until its end.
-    #[must_use]
-    pub fn is_success(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         self.kind == EventKind::Released && !self.secondary && self.ending.as_ref().is_some_and(CommandExit::is_success)
     }
 

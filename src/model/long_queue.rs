@@ -41,7 +41,12 @@ impl Record {
     ///
     /// # Errors
     /// [`RecordError`] if the record has a newer layout, is invalid, or belongs to another key.
-    pub fn decode_for(key: &Key, bytes: &[u8], me: LevelId, further: usize) -> Result<(Self, Rest), RecordError> {
+    pub(crate) fn decode_for(
+        key: &Key,
+        bytes: &[u8],
+        me: LevelId,
+        further: usize,
+    ) -> Result<(Self, Rest), RecordError> {
         if let Some((near, waiters)) = split(bytes)
             // A request may depend on any waiter with terms, or send it away.
             && memmem::find(waiters, TERMS_START.as_bytes()).is_none()
@@ -62,8 +67,7 @@ impl Record {
     ///
     /// # Panics
     /// Never: JSON can represent every record.
-    #[must_use]
-    pub fn encode_with(&self, rest: &Rest) -> Vec<u8> {
+    pub(crate) fn encode_with(&self, rest: &Rest) -> Vec<u8> {
         let mut bytes = self.encode();
         if !rest.waiters.is_empty() {
             bytes.truncate(bytes.len() - QUEUE_END.len());
@@ -79,8 +83,7 @@ impl Rest {
     ///
     /// That is so if the first of them may be offered the key, or if a newcomer gets the key or joins the queue. A newcomer
     /// also looks for waiters that were killed.
-    #[must_use]
-    pub fn is_needed_by(&self, record: &Record) -> bool {
+    pub(crate) fn is_needed_by(&self, record: &Record) -> bool {
         let queue = &record.queue;
         // An offer depends on the waiters ahead: if one of them gets none, nor does any behind it.
         let may_be_next = queue.len() < OFFERS && queue.last().is_none_or(|last| last.offered_at.is_some());

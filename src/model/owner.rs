@@ -116,8 +116,7 @@ impl OwnerInfo {
     }
 
     /// Returns the process and the user with their note, if they left one.
-    #[must_use]
-    pub fn with_note(&self) -> String {
+    pub(crate) fn with_note(&self) -> String {
         self.note.as_ref().map_or_else(|| self.to_string(), |note| format!("{self} '{note}'"))
     }
 

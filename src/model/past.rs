@@ -28,8 +28,7 @@ impl Record {
     }
 
     /// Returns all events that are known, oldest first.
-    #[must_use]
-    pub fn known_events(&self) -> Vec<&Event> {
+    pub(crate) fn known_events(&self) -> Vec<&Event> {
         let is_extra = |extra: &&Event| !self.events.iter().any(|event| event.tells_the_same_as(extra));
         let withdrawn: Vec<&Event> = self.events.iter().filter(|event| event.withdrawn).collect();
         let has_counted =
@@ -50,8 +49,7 @@ impl Record {
     }
 
     /// Returns the user who unlocked this lease, or `None` if the record has no such event.
-    #[must_use]
-    pub fn unlocked_by(&self, lease: LeaseId) -> Option<&OwnerInfo> {
+    pub(crate) fn unlocked_by(&self, lease: LeaseId) -> Option<&OwnerInfo> {
         let is_unlock = |event: &&Event| event.lease == lease.short() && event.by.is_some();
         self.interventions.iter().chain(&self.events).rev().find(is_unlock).and_then(|event| event.by.as_deref())
     }
@@ -134,7 +132,7 @@ impl Record {
     ///
     /// Does nothing if the key was never held, and has neither a schedule nor a mark. A run that a further key has kept out is
     /// always noted, or a new job would be missing from all lists.
-    pub fn note_refusal(&mut self, clock: &dyn Clock, run: &RefusedRun) {
+    pub(crate) fn note_refusal(&mut self, clock: &dyn Clock, run: &RefusedRun) {
         let is_unused =
             self.fence.is_none() && self.holders.is_empty() && self.schedule.is_none() && self.marks.is_empty();
         if is_unused && !run.is_at_further_key() {
@@ -147,8 +145,7 @@ impl Record {
     }
 
     /// Returns the last run of each host that did not get the key, oldest first.
-    #[must_use]
-    pub fn refused_runs(&self) -> &[RefusedRun] {
+    pub(crate) fn refused_runs(&self) -> &[RefusedRun] {
         &self.refused
     }
 

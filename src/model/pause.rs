@@ -81,8 +81,7 @@ impl Record {
     }
 
     /// Returns whether a pause may include the key although this record does not say so.
-    #[must_use]
-    pub fn may_miss_pauses(&self) -> bool {
+    pub(crate) fn may_miss_pauses(&self) -> bool {
         !self.pauses_seen && self.key != Key::pauses()
     }
 
@@ -105,8 +104,7 @@ impl Record {
 
 impl Holder {
     /// Returns the pause that this holder stands for, as it applies at the time `now`.
-    #[must_use]
-    pub fn as_pause(&self, now: Timestamp) -> Option<Pause> {
+    pub(crate) fn as_pause(&self, now: Timestamp) -> Option<Pause> {
         Some(Pause {
             lease: self.lease,
             since: Timestamp::from_micros(self.fence.0),

@@ -156,8 +156,7 @@ impl Record {
     /// Returns the next time at which a lease, a waiter or an offer expires.
     ///
     /// No client announces such a change, so waiters have to look at the record again at that time.
-    #[must_use]
-    pub fn next_end(&self) -> Option<Timestamp> {
+    pub(crate) fn next_end(&self) -> Option<Timestamp> {
         let levels = self.holders.iter().flat_map(|holder| &holder.levels).filter_map(|level| level.until);
         let cooling = self.holders.iter().filter(|holder| holder.is_cooling()).filter_map(Holder::ends_at);
         let waiters = self.queue.iter().filter_map(|waiter| waiter.until);

@@ -260,8 +260,7 @@ impl Record {
     }
 
     /// Returns when the key was last granted or released, as far as the record tells.
-    #[must_use]
-    pub fn last_change(&self) -> Timestamp {
+    pub(crate) fn last_change(&self) -> Timestamp {
         let grants = self.holders.iter().map(|holder| holder.granted_at);
         grants.chain(self.events.time_of_last(0)).max().unwrap_or_default()
     }
@@ -276,14 +275,12 @@ impl Record {
     /// Returns whether a lease expires by time or has a minimum hold time.
     ///
     /// All other leases end when the store no longer sees their holder.
-    #[must_use]
-    pub fn is_timed(&self) -> bool {
+    pub(crate) fn is_timed(&self) -> bool {
         self.holders.iter().any(|holder| holder.hold_until.is_some() || holder.levels.iter().any(|l| l.until.is_some()))
     }
 
     /// Returns whether the records differ in more than the expiry times, which change with every renewal.
-    #[must_use]
-    pub fn differs_from(&self, other: &Self) -> bool {
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
         let without_renewals = |record: &Self| {
             let mut record = record.clone();
             record.holders.iter_mut().flat_map(|holder| &mut holder.levels).for_each(|level| level.until = None);
@@ -315,8 +312,7 @@ impl Record {
     /// Returns whether the record must survive a crash of the machine.
     ///
     /// Other records only describe processes, which do not survive it either.
-    #[must_use]
-    pub fn must_last(&self) -> bool {
+    pub(crate) fn must_last(&self) -> bool {
         let is_over = self.holders.iter().all(|holder| holder.ending.is_some());
         let is_awaited = |success: &Event| is_over && success.ending.as_ref().is_some_and(|ending| ending.once_per);
         self.is_timed() || !self.passed.is_none() || self.is_kept() || self.success.as_deref().is_some_and(is_awaited)

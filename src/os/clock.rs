@@ -76,8 +76,7 @@ impl BootInstant {
     }
 
     /// Creates the time `span` after boot.
-    #[must_use]
-    pub const fn since_boot(span: Duration) -> Self {
+    pub(crate) const fn since_boot(span: Duration) -> Self {
         Self(span)
     }
 

@@ -31,7 +31,7 @@ const USER_DEFINED: [Signal; 2] = [SIGUSR1, SIGUSR2];
 /// The signal handler sets it immediately, while the event arrives later. The main thread can therefore check for signals
 /// that have just arrived.
 #[derive(Clone, Debug, Default)]
-pub struct PendingSignal {
+pub(crate) struct PendingSignal {
     end_request: Arc<AtomicUsize>,
     user_defined: Arc<AtomicUsize>,
 }
@@ -39,7 +39,7 @@ pub struct PendingSignal {
 impl PendingSignal {
     /// Returns the signal, or `None` if there was none. A request to end takes precedence over SIGUSR1 and SIGUSR2.
     #[must_use]
-    pub fn signal(&self) -> Option<Signal> {
+    pub(crate) fn signal(&self) -> Option<Signal> {
         load(&self.end_request).or_else(|| load(&self.user_defined))
     }
 

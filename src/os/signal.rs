@@ -10,7 +10,7 @@ use nix::sys::signal::{SigSet, SigmaskHow};
 ///
 /// # Errors
 /// The error of `operation` or of a failed system call.
-pub fn with_signals_blocked<T>(operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+pub(crate) fn with_signals_blocked<T>(operation: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let previous_mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let result = operation();
     previous_mask.thread_set_mask()?;

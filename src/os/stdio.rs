@@ -61,8 +61,7 @@ impl StdioWatch {
     }
 
     /// Returns whether all three streams have lost their other ends.
-    #[must_use]
-    pub fn is_abandoned(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         self.applies && self.connected == [false; 3]
     }
 }

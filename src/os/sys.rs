@@ -85,7 +85,7 @@ pub(crate) fn is_dlock() -> bool {
 /// Overwrites `secret` in the arguments that other users can read.
 ///
 /// The caller must have copied the arguments before, and no other thread may read them.
-pub fn hide_in_arguments(secret: &[u8]) {
+pub(crate) fn hide_in_arguments(secret: &[u8]) {
     let arguments = ARGUMENTS.load(Ordering::Relaxed);
     if arguments.is_null() || secret.is_empty() {
         return;
@@ -106,7 +106,7 @@ pub fn hide_in_arguments(secret: &[u8]) {
 /// Replaces the arguments that `/proc/PID/cmdline` shows with the words of `line`. Each word is cut to the length of the argument.
 ///
 /// The caller must have copied the arguments before, and no other thread may read them.
-pub fn replace_arguments(line: &[u8]) {
+pub(crate) fn replace_arguments(line: &[u8]) {
     let arguments = ARGUMENTS.load(Ordering::Relaxed);
     if arguments.is_null() {
         return;
@@ -138,8 +138,7 @@ pub(crate) fn environment() -> impl Iterator<Item = &'static CStr> {
 }
 
 /// Returns whether stdout was writable when the process was started.
-#[must_use]
-pub fn has_stdout() -> bool {
+pub(crate) fn has_stdout() -> bool {
     STDOUT_AT_START.load(Ordering::Relaxed)
 }
 
@@ -175,13 +174,12 @@ pub fn utc_offset(time: i64) -> i64 {
 }
 
 /// Returns whether this process ignores a signal.
-#[must_use]
-pub fn is_ignored(signal: Signal) -> bool {
+pub(crate) fn is_ignored(signal: Signal) -> bool {
     disposition(signal as libc::c_int) == libc::SIG_IGN
 }
 
 /// Restores the default action of a signal.
-pub fn restore_default(signal: libc::c_int) {
+pub(crate) fn restore_default(signal: libc::c_int) {
     // SAFETY: SIG_DFL is a valid disposition and runs no code of this process.
     unsafe { libc::signal(signal, libc::SIG_DFL) };
 }
@@ -374,7 +372,7 @@ impl SignalState {
     /// Makes `command` start with these settings, and die when this process dies.
     ///
     /// `spawn` is faster, but needs a process with one thread.
-    pub fn hand_to(self, command: &mut Command) {
+    pub(crate) fn hand_to(self, command: &mut Command) {
         let parent = Pid::this();
         // SAFETY: between fork and exec, the closure only makes system calls. It takes no lock and does not allocate.
         unsafe { command.pre_exec(move || Ok(self.apply(parent)?)) };

@@ -170,7 +170,7 @@ pub(super) fn read_records(
     store: &dyn Store,
     keys: &[Key],
 ) -> Result<(Vec<Result<Record, StoreError>>, Clocks), StoreError> {
-    let is_refusal = |error: &StoreError| error.kind() == ErrorKind::Refused;
+    let is_refusal = |error: &StoreError| error.kind == ErrorKind::Refused;
     let records = store.inspect_all(keys);
     if records.as_ref().map_or_else(is_refusal, |all| all.iter().all(|one| one.as_ref().is_err_and(is_refusal))) {
         // This needs no key, so it fails if it is the login that the store refuses.

@@ -92,7 +92,7 @@ impl Fault {
 
     /// Returns the fault of a read of one record.
     pub(super) fn of_record(key: &Key, error: StoreError) -> Self {
-        let is_damaged = !error.is_temporary() && matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted);
+        let is_damaged = !error.is_temporary() && matches!(error.kind, ErrorKind::Unfit | ErrorKind::Untrusted);
         let mut fault = Self::of(&about_record(key, error));
         if is_damaged {
             fault.kind.scope = Scope::Record(key.clone());

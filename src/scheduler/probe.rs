@@ -141,7 +141,7 @@ impl<'a> Reading<'a> {
         // If it is the login that the store refuses, this is the only attempt at it.
         if health.was_refused
             && let Err(error) = store.clock(Cx::default())
-            && error.kind() == ErrorKind::Refused
+            && error.kind == ErrorKind::Refused
         {
             return Err(error.into());
         }

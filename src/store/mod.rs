@@ -35,7 +35,6 @@ pub use self::api::connections::Connections;
 pub use self::api::context::Cx;
 pub(crate) use self::api::context::Hedges;
 pub use self::api::diagnosis;
-pub use self::api::diagnosis::Severity;
 pub use self::api::edit::{Edit, Edited};
 pub use self::api::error::{ErrorKind, Rejection, StoreError};
 pub use self::api::listing::{Inspected, Page, Query, Scope};
@@ -46,7 +45,7 @@ pub(crate) use self::api::{parallel, retry};
 pub use self::engine::Transact;
 #[cfg(feature = "redis")]
 pub use self::redis::ring;
-pub use self::registry::fresh_credentials::{ReadUrl, RefreshingStore};
+pub(crate) use self::registry::fresh_credentials::RefreshingStore;
 pub use self::registry::open::{OpenMode, open, open_guards};
 pub use self::registry::url::{InvalidUrl, StoreUrl};
 #[cfg(feature = "etcd")]

@@ -87,7 +87,7 @@ impl Follower {
                 Err(error) => error,
             };
             // The credentials may have changed since the last answer. The next request reads them again.
-            let may_be_old = error.kind() == ErrorKind::Refused && unreachable_since.is_none() && has_shown.get();
+            let may_be_old = error.kind == ErrorKind::Refused && unreachable_since.is_none() && has_shown.get();
             let since = *unreachable_since.get_or_insert_with(BootInstant::now);
             if !error.is_temporary() && !may_be_old {
                 on_update(Update::Failed(error));

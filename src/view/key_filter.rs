@@ -135,7 +135,7 @@ impl KeyFilter {
             self.add_pauses(&mut records, || reader.inspect_pauses())?;
             records.into_iter().for_each(&mut *visit);
         }
-        gaps.unreadable.extend(scan.unnamed.drain(..).map(|(key, error)| (key, error.kind())));
+        gaps.unreadable.extend(scan.unnamed.drain(..).map(|(key, error)| (key, error.kind)));
         self.add_pauses(&mut of_names, || pauses)?;
         of_names.into_iter().for_each(visit);
         Ok(Gaps { unseen: scan.unseen.take().or(gaps.unseen), lacks_jobs: scan.scope < Scope::Jobs, ..gaps })
@@ -181,7 +181,7 @@ impl KeyFilter {
                 }
                 (Self::NamedOrMatching { .. } | Self::Matching(_) | Self::Every { .. }, Err(error)) => {
                     log_warn_if_new!(UnreadableRecord, "{error}");
-                    gaps.unreadable.insert(key, error.kind());
+                    gaps.unreadable.insert(key, error.kind);
                 }
             }
         }

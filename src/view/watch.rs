@@ -77,7 +77,7 @@ pub(crate) fn watch(filter: KeyFilter, json: bool, settings: &Settings) -> Resul
         for update in updates.try_iter() {
             if let Update::Failed(error) = update {
                 // This omits the hint about `dlock doctor`: the end of the line tells a program that the watch is over.
-                return Err(ExitError { code: error.kind().into(), error: error.into() });
+                return Err(ExitError { code: error.kind.into(), error: error.into() });
             }
             if !view.apply(update)? {
                 return Ok(ExitStatus::OK);

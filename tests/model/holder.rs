@@ -328,6 +328,6 @@ fn a_release_gives_up_on_a_silent_store_after_two_seconds() {
     let lease = fixture.lease();
     fixture.memory.silent.store(true, Ordering::SeqCst);
     let start = Instant::now();
-    assert_eq!(lease.release(None).map_err(|error| error.kind()), Err(ErrorKind::Unreachable));
+    assert_eq!(lease.release(None).map_err(|error| error.kind), Err(ErrorKind::Unreachable));
     assert_within!(start, Duration::from_secs(3));
 }

@@ -7,8 +7,8 @@ use crate::command::prune::Rule;
 use crate::config::settings::Settings;
 use crate::config::{self, MAX_PERIOD, Origin};
 use crate::model::Key;
-use crate::store::diagnosis::Finding;
-use crate::store::{Scope, Severity, Store, StoreError};
+use crate::store::diagnosis::{Finding, Severity};
+use crate::store::{Scope, Store, StoreError};
 use crate::view::scan::{Reader, Scan};
 
 /// The consequence of locks in different places.

@@ -19,8 +19,8 @@ use crate::holder::RequestLimits;
 use crate::model::Timestamp;
 use crate::os::clock::{self, BootInstant};
 use crate::output::{self, Stream, Terminal};
-use crate::store::diagnosis::{Diagnosis, Finding};
-use crate::store::{Cx, ErrorKind, OpenMode, Scope, Severity, Store, StoreError};
+use crate::store::diagnosis::{Diagnosis, Finding, Severity};
+use crate::store::{Cx, ErrorKind, OpenMode, Scope, Store, StoreError};
 use crate::view::json::SCHEMA;
 use crate::view::messages;
 
@@ -113,7 +113,7 @@ pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitS
     };
     output::print(&text)?;
     Ok(match report.error {
-        Some(error) => Code::from(error.kind()).into(),
+        Some(error) => Code::from(error.kind).into(),
         None if report.count(Severity::Warning) > 0 => ExitStatus::Code(1),
         None => ExitStatus::OK,
     })
@@ -302,7 +302,7 @@ impl Report {
             })
         };
         let is_reachable =
-            self.error.as_ref().is_none_or(|error| !error.is_temporary() && error.kind() != ErrorKind::Stuck);
+            self.error.as_ref().is_none_or(|error| !error.is_temporary() && error.kind != ErrorKind::Stuck);
         json!({
             "schema": SCHEMA,
             "store": self.store,

@@ -94,12 +94,12 @@ fn run_on(keys: &[Key], settings: &Settings, store: &dyn Store, ttl: Duration) -
         }
     }
     Ok(result.unwrap_or_else(|error| {
-        if error.kind() == ErrorKind::Crowded {
+        if error.kind == ErrorKind::Crowded {
             let (why, remedy) = (
                 "runs wait until the store has room, and then get their keys in any order",
                 "raise the limits of the server, or use a pooler",
             );
-            return Some(Finding::warning(FindingId::FewConnections, error.message(), why, remedy));
+            return Some(Finding::warning(FindingId::FewConnections, error.message, why, remedy));
         }
         let Finding { id, remedy, .. } = Finding::from(&error);
         let remedy = if error.is_temporary() {

@@ -140,7 +140,7 @@ fn check_alive(
         (None, None) => None,
     };
     // A lost race or a locked table shows a store at work. A refusal for lack of room may come from a proxy without a server.
-    let doubt = error.filter(|error| error.kind() != ErrorKind::Contended && !error.is_blocked());
+    let doubt = error.filter(|error| error.kind != ErrorKind::Contended && !error.is_blocked());
     doubt.map_or(Ok(()), |error| Err(timed_out(&error, limit.timeouts.wait.unwrap_or_default())))
 }
 

@@ -248,7 +248,7 @@ impl WaitState {
 
     fn after_failed_try(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
         let may_be_done = self.may_write && error.maybe_done;
-        match error.kind() {
+        match error.kind {
             // Another write was faster, so the store answers. That may have been an earlier one of this client.
             ErrorKind::Contended => {
                 self.outage = None;
@@ -273,7 +273,7 @@ impl WaitState {
             return false;
         }
         // A server that names a time answers, too.
-        self.limit.waits() && (error.kind() == ErrorKind::Crowded || !retry_after.is_zero())
+        self.limit.waits() && (error.kind == ErrorKind::Crowded || !retry_after.is_zero())
     }
 
     fn note_failure(&mut self, may_be_done: bool, error: &StoreError) {
@@ -297,7 +297,7 @@ impl WaitState {
     ///
     /// A store that has served this client and now refuses it may have new credentials, which reach this host later.
     fn may_pass(&self, error: &StoreError) -> bool {
-        error.is_temporary() || error.kind() == ErrorKind::Refused && self.was_taken
+        error.is_temporary() || error.kind == ErrorKind::Refused && self.was_taken
     }
 
     fn taken(&mut self, now: BootInstant) -> Step {
@@ -366,7 +366,7 @@ impl WaitState {
         if !error.is_temporary() && now.since(*self.watch_refused_since.get_or_insert(now)) >= timeout {
             return self.stop(End::Failed(error), now);
         }
-        if error.kind() == ErrorKind::Crowded || !retry_after.is_zero() {
+        if error.kind == ErrorKind::Crowded || !retry_after.is_zero() {
             self.crowd = Some(Crowd { since: now, error: error.clone(), backoff: QUEUED_BACKOFF.0 });
         }
         self.outage = Some(Outage { since: now.after(retry_after), error, refusals: 0 });
@@ -413,9 +413,7 @@ impl WaitState {
             }
             None => Outage { since: self.step_began, error, refusals: 0 },
             // The last tries may have too little time for a distant store. An earlier error then names the cause.
-            Some(outage) if was_cut_short && [error.kind(), ErrorKind::Crowded].contains(&outage.error.kind()) => {
-                outage
-            }
+            Some(outage) if was_cut_short && [error.kind, ErrorKind::Crowded].contains(&outage.error.kind) => outage,
             Some(outage) => Outage { error, ..outage },
         };
         outage.refusals = if outage.error.is_temporary() { 0 } else { outage.refusals + 1 };

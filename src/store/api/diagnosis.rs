@@ -123,7 +123,7 @@ impl From<&StoreError> for Finding {
     fn from(error: &StoreError) -> Self {
         const NO_LOCK: &str = "without its store, dlock starts no command, and stops running commands before their \
                                leases end";
-        let (id, why, remedy) = match error.kind() {
+        let (id, why, remedy) = match error.kind {
             ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded => (
                 FindingId::Unreachable,
                 NO_LOCK,
@@ -158,6 +158,6 @@ impl From<&StoreError> for Finding {
                 "provide the resource that this machine lacks, such as memory or disk space",
             ),
         };
-        Self { severity: Severity::Error, ..Self::warning(id, error.message(), why, remedy) }
+        Self { severity: Severity::Error, ..Self::warning(id, &error.message, why, remedy) }
     }
 }

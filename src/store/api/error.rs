@@ -66,22 +66,10 @@ impl StoreError {
         Self { kind, message: message.to_string(), maybe_done: true, rejection }
     }
 
-    /// Returns the kind of error.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        self.kind
-    }
-
-    /// Returns the message. It ends with the cause.
-    #[must_use]
-    pub fn message(&self) -> &str {
-        &self.message
-    }
-
     /// Returns whether a retry may help.
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
-        matches!(self.kind(), ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded) || self.is_unknown()
+        matches!(self.kind, ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded) || self.is_unknown()
     }
 
     /// Returns whether dlock does not know the error of the server. If it lasts, the store counts as unfit.
@@ -108,7 +96,7 @@ impl StoreError {
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.message())
+        f.write_str(&self.message)
     }
 }
 

@@ -77,7 +77,7 @@ impl Page {
 
     /// Adds the error of a part of the store that did not answer.
     pub(in crate::store) fn miss(&mut self, error: StoreError) {
-        if self.unseen.iter().all(|known| known.message() != error.message()) {
+        if self.unseen.iter().all(|known| known.message != error.message) {
             self.unseen.push(error);
         }
     }

@@ -38,7 +38,7 @@ pub(crate) fn retry<T>(
             Err(error) if error.is_temporary() => error,
             result => return result,
         };
-        if error.kind() == ErrorKind::Contended {
+        if error.kind == ErrorKind::Contended {
             until = None;
             clock::sleep(retry_after().min(timeout));
             continue;

@@ -93,7 +93,7 @@ impl dyn Store + '_ {
     }
 
     /// Returns the first record of a query.
-    pub fn read_one(&self, cx: Cx, query: Query) -> Inspected {
+    pub(crate) fn read_one(&self, cx: Cx, query: Query) -> Inspected {
         self.read(cx, query)?.into_iter().next().unwrap_or(Ok(None))
     }
 
@@ -103,12 +103,12 @@ impl dyn Store + '_ {
     }
 
     /// See [`Query::Head`].
-    pub fn inspect_head(&self, key: &Key) -> Inspected {
+    pub(crate) fn inspect_head(&self, key: &Key) -> Inspected {
         self.read_one(Cx::default(), Query::Head(key))
     }
 
     /// See [`Query::Records`].
-    pub fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
+    pub(crate) fn inspect_all(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         self.read(Cx::default(), Query::Records(keys))
     }
 
@@ -121,7 +121,7 @@ impl dyn Store + '_ {
             for (key, record) in page.records {
                 match record {
                     // A file that cannot be opened may be no record at all.
-                    Err(error) if error.kind() != ErrorKind::Unfit => log_warn_if_new!(UnreadableRecord, "{error}"),
+                    Err(error) if error.kind != ErrorKind::Unfit => log_warn_if_new!(UnreadableRecord, "{error}"),
                     _ => keys.push(key),
                 }
             }

@@ -90,7 +90,7 @@ impl Directory {
             Err(Errno::ENOENT) => {
                 create_directory(&path).map_err(|error| {
                     let error = io_error("create", &path, &error);
-                    StoreError::new(error.kind(), format!("{error}; name another directory with '-S file:DIR'"))
+                    StoreError::new(error.kind, format!("{error}; name another directory with '-S file:DIR'"))
                 })?;
                 open(&path, flags, Mode::empty())
             }

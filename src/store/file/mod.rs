@@ -260,7 +260,7 @@ impl FileBackend {
     /// Reads the records one after the other. An invalid record does not hide the others.
     fn read_each(&self, keys: &[Key]) -> Result<Vec<Inspected>, StoreError> {
         let read = |key| match self.read_record(key) {
-            Err(error) if !matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error),
+            Err(error) if !matches!(error.kind, ErrorKind::Unfit | ErrorKind::Untrusted) => Err(error),
             inspected => Ok(inspected),
         };
         keys.iter().map(read).collect()

@@ -23,8 +23,8 @@ use crate::os::clock::{self, BootInstant};
 use crate::os::{handlers, sys};
 use crate::secret::Secret;
 use crate::store::lock;
-use crate::store::net::credentials;
 use crate::store::net::http::{ProxyRules, Security};
+use crate::store::net::login_files;
 use crate::store::net::tls::{self, Tls};
 use crate::store::net::verifier::{Trusted, Verifier};
 
@@ -244,7 +244,7 @@ impl Plugin {
         let status = run.child.try_wait().unwrap_or_else(|_| Some(std::process::ExitStatus::default()));
         if let Some(stdout) = &mut run.child.stdout {
             // The pipe does not block. What was read before that error is kept.
-            match credentials::read_output(stdout, &mut run.printed) {
+            match login_files::read_output(stdout, &mut run.printed) {
                 Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Err(failed(&error.to_string())),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(broken(error)),
                 _ => {}

@@ -12,6 +12,7 @@ pub(super) mod error;
 pub(super) mod http;
 #[cfg(feature = "http")]
 pub(super) mod inherited;
+pub(super) mod login_files;
 pub(super) mod masking;
 pub(super) mod pem;
 pub(super) mod pool;

@@ -74,7 +74,7 @@ pub(in crate::store) fn revocations_in<T: PemObject>(folder: &Path) -> Result<Ve
 
 /// Returns a file and its text. Bytes outside the PEM blocks do not matter.
 fn read(path: &Path, wanted: &str) -> Result<(Contents, String), String> {
-    let contents = super::credentials::read_file(path, MAX_FILE_MIB).map_err(|error| {
+    let contents = super::login_files::read_file(path, MAX_FILE_MIB).map_err(|error| {
         format!("cannot read {wanted} from '{}': {}", path.display(), crate::os::sys::words(&error))
     })?;
     // A file that was joined from others may have their last and first bytes before a block. MySQL ends files with a zero.

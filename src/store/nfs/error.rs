@@ -35,7 +35,7 @@ enum Kind {
 
 impl From<StoreError> for Reported {
     fn from(error: StoreError) -> Self {
-        Self { kind: error.kind(), maybe_done: error.maybe_done, message: error.message }
+        Self { kind: error.kind, maybe_done: error.maybe_done, message: error.message }
     }
 }
 

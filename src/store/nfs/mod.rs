@@ -102,7 +102,7 @@ impl Backend for NfsBackend {
     fn error(&self, failure: RequestError) -> StoreError {
         let mut error = error::for_user(failure, &self.address);
         // A server refuses all clients while it reloads its exports.
-        if error.kind() == ErrorKind::Untrusted && lock(&self.last_time).is_some() {
+        if error.kind == ErrorKind::Untrusted && lock(&self.last_time).is_some() {
             error.kind = ErrorKind::Unreachable;
         }
         error

@@ -296,7 +296,7 @@ pub(super) fn of_nodes_that_answer(mut copies: Vec<Inspected>) -> Result<Vec<Ins
 /// Tells a record that cannot be used, which must not hide the other keys, from a failure of the server.
 fn of_one_key(read: Inspected) -> Result<Inspected, StoreError> {
     match read {
-        Err(error) if error.kind() != ErrorKind::Unfit => Err(error),
+        Err(error) if error.kind != ErrorKind::Unfit => Err(error),
         read => Ok(read),
     }
 }

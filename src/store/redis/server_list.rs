@@ -95,8 +95,7 @@ impl ServerList {
     }
 
     /// Returns whether a grant must be acknowledged by replicas of the servers.
-    #[must_use]
-    pub fn waits_for_replicas(&self) -> bool {
+    pub(crate) fn waits_for_replicas(&self) -> bool {
         self.addresses.iter().any(|address| address.replicas > 0)
     }
 

@@ -12,20 +12,20 @@ use crate::model::{AcquireRequest, CommandExit, Decision, Key, LevelId, Record, 
 use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 #[cfg(feature = "remote")]
-use crate::store::net::credentials::has_any_file_changed;
+use crate::store::net::login_files::has_any_file_changed;
 use crate::store::{
     Admin, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Rejection, Renewal, Scope,
     SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
 };
 
 /// Returns the URL of the same store with its present credentials, or `None` if it cannot be read.
-pub type ReadUrl = Box<dyn Fn() -> Option<StoreUrl> + Send + Sync>;
+pub(crate) type ReadUrl = Box<dyn Fn() -> Option<StoreUrl> + Send + Sync>;
 
 /// A store that reads its credentials again after a refusal, and repeats the request once if they have changed.
 ///
 /// It does not repeat a request with the same credentials, because servers lock an account after a few wrong passwords. If the
 /// store has refused every request so far, its credentials are wrong, not old. Then it does not read them again.
-pub struct RefreshingStore {
+pub(crate) struct RefreshingStore {
     store: Arc<dyn Store>,
     has_answered: AtomicBool,
     /// Whether the store has refused the present credentials.
@@ -92,7 +92,7 @@ impl RefreshingStore {
     fn refresh(&self, error: &StoreError) -> bool {
         let is_rejected = error.rejection.is_some();
         // A locked account makes a store unfit.
-        let may_be_login = is_rejected || error.kind() == ErrorKind::Unfit;
+        let may_be_login = is_rejected || error.kind == ErrorKind::Unfit;
         if !may_be_login || !self.has_answered.load(Ordering::Relaxed) {
             return false;
         }

@@ -167,14 +167,12 @@ impl StoreUrl {
     }
 
     /// Returns whether a text has the scheme of a store on a server.
-    #[must_use]
-    pub fn is_store(text: &str) -> bool {
+    pub(crate) fn is_store(text: &str) -> bool {
         url_scheme::canonical(text).split_once("://").is_some_and(|(scheme, _)| Scheme::of_server(scheme).is_some())
     }
 
     /// Returns whether a text that may be a URL contains a password, after a user name or as a parameter.
-    #[must_use]
-    pub fn holds_password(text: &str) -> bool {
+    pub(crate) fn holds_password(text: &str) -> bool {
         let text = url_scheme::canonical(text);
         let Some((scheme, rest)) = text.split_once("://") else { return false };
         let backend = Scheme::of_server(scheme).map(|scheme| scheme.backend);

@@ -2,7 +2,6 @@
 
 #![expect(clippy::unused_async_trait_impl, reason = "`async` lets these methods use `?`")]
 
-use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -12,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll, Waker};
 use std::time::Duration;
-use std::{env, fmt, thread};
+use std::{env, fmt, io, thread};
 
 use bytes::Bytes;
 use reqsign_core::crypto::CryptoProvider;
@@ -26,9 +25,8 @@ use super::xml;
 use crate::os::clock::BootInstant;
 use crate::os::sys::{self, SignalState};
 use crate::os::user_file;
-use crate::store::net::credentials;
 use crate::store::net::http::{self, Connection, Request, Security};
-use crate::store::net::start_as_text;
+use crate::store::net::{login_files, start_as_text};
 
 /// How long a program or a service may take to provide credentials.
 const SOURCE_LIMIT: Duration = Duration::from_secs(30);
@@ -176,7 +174,7 @@ fn run(program: &str, args: &[String]) -> io::Result<CommandOutput> {
     let mut child = crate::os::process::spawn_helper(&mut command)?;
     drop(command);
     let mut stdout = Vec::new();
-    let read = credentials::read_output(&ours, &mut stdout);
+    let read = login_files::read_output(&ours, &mut stdout);
     if read.is_err() {
         crate::os::process::kill_helper(&mut child)?;
     }

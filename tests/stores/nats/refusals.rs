@@ -132,7 +132,7 @@ fn an_account_that_has_lost_jetstream_may_get_it_back() {
         server.reconfigure("JetStream: enabled", "JetStream: disabled");
         wait_for("an error", || store.record(&key).is_err());
         let error = store.record(&key).expect_err("there is no JetStream");
-        assert!(error.is_temporary() && error.message().contains("no JetStream"), "{error:?}");
+        assert!(error.is_temporary() && error.message.contains("no JetStream"), "{error:?}");
         server.reconfigure("JetStream: disabled", "JetStream: enabled");
         wait_for("an answer", || store.record(&key).is_ok());
     });

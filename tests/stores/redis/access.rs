@@ -144,8 +144,8 @@ fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
         let refused = |name: &str, without: &str, db: u32| {
             let less: Vec<&str> = rule.iter().copied().filter(|word| *word != format!("+{without}")).collect();
             let error = use_all_operations_as(server, name, &less, db).expect_err(without);
-            assert_eq!(error.kind(), ErrorKind::Refused, "{without}: {error}");
-            assert!(error.message().contains(&format!("'{without}'")), "{without}: {error}");
+            assert_eq!(error.kind, ErrorKind::Refused, "{without}: {error}");
+            assert!(error.message.contains(&format!("'{without}'")), "{without}: {error}");
         };
         refused("no-select", "select", 1);
         server.ask(&["SCRIPT", "FLUSH"]);

@@ -305,7 +305,7 @@ fn a_client_that_dies_during_a_setup_leaves_no_two_lists_open() {
         grants_all_keys(&last);
         for other in [&old, &new].into_iter().filter(|other| other.info().identity != letters) {
             let error = other.request(&key(0), &ask(WITHIN), WITHIN).expect_err("its list is not installed");
-            assert!(matches!(error.kind(), ErrorKind::Unfit | ErrorKind::Unreachable), "{when}: {error}");
+            assert!(matches!(error.kind, ErrorKind::Unfit | ErrorKind::Unreachable), "{when}: {error}");
         }
         is_over
     };

@@ -234,7 +234,7 @@ impl Run {
         }
         checks::count(&Counts {
             timeouts: u64::from(matches!(end, End::GaveUp) && until.is_some()),
-            crowded_timeouts: u64::from(matches!(end, End::Failed(error) if error.kind() == ErrorKind::Crowded)),
+            crowded_timeouts: u64::from(matches!(end, End::Failed(error) if error.kind == ErrorKind::Crowded)),
             signals: u64::from(matches!(end, End::Signal(_))),
             ..Counts::default()
         });

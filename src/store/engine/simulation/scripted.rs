@@ -199,7 +199,7 @@ fn request(number: u8) -> AcquireRequest {
 #[test]
 fn a_malformed_reply_fails_the_read_of_all_keys_and_names_its_server() {
     let error = Scripted::new(Some(InjectedFault::MalformedReply)).read_two().expect_err("it fails");
-    assert!(error.message().starts_with("memory at ") && !error.maybe_done, "{error:?}");
+    assert!(error.message.starts_with("memory at ") && !error.maybe_done, "{error:?}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::nkey::Seed;
 use crate::os::clock::BootInstant;
 use crate::store::nats::address::{Address, Credentials};
 use crate::store::nats::error::{RequestError, ServerError};
-use crate::store::net::credentials;
+use crate::store::net::login_files;
 use crate::store::net::socket::{Endpoint, share_of_time};
 use crate::store::net::stream::{BufferedStream, DeadlineSocket, Stream};
 use crate::store::net::tls::{self, TlsConfig};
@@ -160,7 +160,7 @@ fn read(file: &Path) -> Result<String, RequestError> {
     if std::fs::metadata(file).is_ok_and(|found| !found.is_file()) {
         return Err(invalid_file(file, "it is not a regular file"));
     }
-    let contents = credentials::read_file(file, 1).map_err(|error| {
+    let contents = login_files::read_file(file, 1).map_err(|error| {
         RequestError::Config(format!("cannot read '{}': {}", file.display(), crate::os::sys::words(&error)))
     })?;
     Ok(String::from_utf8_lossy(&contents.unmarked()).replace('\0', ""))

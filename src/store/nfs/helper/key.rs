@@ -120,7 +120,7 @@ fn read_named(share: &Share, name: &str, known: Option<Head>) -> Result<Found, S
         match read_once(&share.top, name, known).map_err(|errno| failure("read", &path, errno)) {
             Ok(KeyRead::Found(found)) => return Ok(found),
             Ok(KeyRead::Torn(names)) => drop(listings.insert(names)),
-            Err(error) if error.kind() != ErrorKind::Untrusted => return Err(error),
+            Err(error) if error.kind != ErrorKind::Untrusted => return Err(error),
             // The fault is only that of the key if the rest of the store works.
             Err(error) if tries == READ_TRIES => return share.time().map(|_| Found::Unusable(error.message)),
             // With the sticky bit, only its maker can remove an empty directory.

@@ -59,7 +59,7 @@ impl Share {
     /// Opens the store, and makes it first if there is none.
     pub(super) fn set_up(path: &Path, may_be_local: bool) -> Result<Self, StoreError> {
         match Self::open(path) {
-            Err(error) if error.kind() == ErrorKind::Unprepared => {}
+            Err(error) if error.kind == ErrorKind::Unprepared => {}
             opened => return opened,
         }
         let failed = |errno| failure("create a store in", path, errno);
@@ -179,7 +179,7 @@ fn enter<T>(path: &Path, top: &mut Folder, work: impl Fn(&Folder) -> Result<T, S
         as_owner(path, top.rights, || work(top))
     };
     match enter_as(top, geteuid()) {
-        Err(error) if top.is_nfs && error.kind() == ErrorKind::Untrusted => match top.owner_of_new_files() {
+        Err(error) if top.is_nfs && error.kind == ErrorKind::Untrusted => match top.owner_of_new_files() {
             Ok(user) if user != geteuid() => enter_as(top, user),
             // The first error says more than that of the trial.
             _ => Err(error),
@@ -247,11 +247,11 @@ pub(super) fn failure(action: &str, path: &Path, errno: Errno) -> StoreError {
     match errno {
         Errno::EACCES | Errno::EPERM if geteuid().is_root() => {
             let remedy = "if the export has 'root_squash', run dlock as the owner of the directory, and not as root";
-            StoreError::new(error.kind(), format!("{error}; {remedy}; {MAPPED_USERS}"))
+            StoreError::new(error.kind, format!("{error}; {remedy}; {MAPPED_USERS}"))
         }
-        Errno::EACCES => StoreError::new(error.kind(), format!("{error}; {MAPPED_USERS}")),
+        Errno::EACCES => StoreError::new(error.kind, format!("{error}; {MAPPED_USERS}")),
         Errno::EPERM | Errno::EROFS | Errno::ENOTDIR | Errno::EISDIR | Errno::ELOOP | Errno::ENAMETOOLONG => error,
-        _ if error.kind() == ErrorKind::Os && errno != Errno::EIO => error,
+        _ if error.kind == ErrorKind::Os && errno != Errno::EIO => error,
         _ => StoreError::new(ErrorKind::Unreachable, error),
     }
 }

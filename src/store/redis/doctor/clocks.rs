@@ -66,7 +66,7 @@ impl RedisStore {
                 (Err(_), Ok(_)) => {}
                 (Ok(ours), Ok(theirs)) => findings.extend(compare(master, ours, replica, theirs)),
                 (_, Err(failure)) => match self.store_error(failure) {
-                    error if error.kind() == ErrorKind::Refused => findings.push(refuses(error.message())),
+                    error if error.kind == ErrorKind::Refused => findings.push(refuses(&error.message)),
                     error => unseen.push(error.to_string()),
                 },
             }

@@ -70,7 +70,7 @@ impl RedisStore {
                 Err(failure) => {
                     found
                         .findings
-                        .push(does_not_answer(self.store_error(failure.at_server(&master.endpoint)).message()));
+                        .push(does_not_answer(&self.store_error(failure.at_server(&master.endpoint)).message));
                     continue;
                 }
             };
@@ -102,7 +102,7 @@ impl RedisStore {
     /// Returns the text of an error that says that the user may not run the command.
     fn refusal(&self, reply: &Value) -> Option<String> {
         let Value::ServerError(error) = reply else { return None };
-        let is_refused = self.store_error(RequestError::from(error.clone())).kind() == ErrorKind::Refused;
+        let is_refused = self.store_error(RequestError::from(error.clone())).kind == ErrorKind::Refused;
         is_refused.then(|| self.address.without_password(&server_message(error)))
     }
 }

@@ -82,7 +82,7 @@ impl RedisStore {
             answered += usize::from(answer.is_ok());
             let name = self.address.name_of(sentinel);
             found.findings.extend(match answer {
-                Err(failure) => Some(does_not_answer(self.store_error(failure.at_server(sentinel)).message())),
+                Err(failure) => Some(does_not_answer(&self.store_error(failure.at_server(sentinel)).message)),
                 Ok((None, _)) => Some(does_not_know_master(&name, master)),
                 Ok((Some(_), Value::ServerError(error))) => {
                     let message = self.address.without_password(&server_message(&error));

@@ -224,15 +224,15 @@ impl Quorum {
         errors.sort_by_key(|(index, _)| *index);
         let others = self.minority();
         let is_lasting = |(_, error): &&(usize, StoreError)| !error.is_temporary() || error.is_unknown();
-        let is_down = |(_, error): &&(usize, StoreError)| error.kind() != ErrorKind::Crowded;
+        let is_down = |(_, error): &&(usize, StoreError)| error.kind != ErrorKind::Crowded;
         let down = errors.iter().filter(is_down).count();
         let kind = match errors.iter().find(is_lasting) {
-            Some((_, error)) if errors.iter().filter(is_lasting).count() > others => error.kind(),
+            Some((_, error)) if errors.iter().filter(is_lasting).count() > others => error.kind,
             // With the nodes that only have too many clients, there would be a majority.
             _ if down <= others && down < errors.len() => ErrorKind::Crowded,
             _ => ErrorKind::Unreachable,
         };
-        let messages: Vec<&str> = errors.iter().map(|(_, error)| error.message()).collect();
+        let messages: Vec<&str> = errors.iter().map(|(_, error)| &*error.message).collect();
         let messages = if messages.is_empty() { "its nodes do not answer".into() } else { messages.join("; ") };
         let mut error = StoreError::new(kind, format_args!("redis quorum: {messages}"));
         // With new credentials, this node and those that answered may be a majority.

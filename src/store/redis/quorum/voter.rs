@@ -50,15 +50,13 @@ const SETTLED_AGE: Duration = Duration::from_secs(3600);
 
 impl NodeUptime {
     /// Returns whether the node remembers all leases that may still be valid, judging by its own data.
-    #[must_use]
-    pub fn is_beyond_doubt(&self) -> bool {
+    pub(crate) fn is_beyond_doubt(&self) -> bool {
         self.origin == Origin::Founder || self.age >= SETTLED_AGE
     }
 
     /// Returns whether the node remembers all leases that may still be valid, if none of them lives longer than
     /// `longest`.
-    #[must_use]
-    pub fn is_trusted(&self, longest: Duration) -> bool {
+    pub(crate) fn is_trusted(&self, longest: Duration) -> bool {
         self.origin == Origin::Founder || self.age >= longest
     }
 }

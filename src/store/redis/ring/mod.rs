@@ -129,7 +129,7 @@ impl Ring {
     ) -> Result<T, StoreError> {
         let began = BootInstant::now();
         match request(cx) {
-            Err(error) if error.kind() == ErrorKind::Unprepared || self.is_abandoned(node, &error) => {
+            Err(error) if error.kind == ErrorKind::Unprepared || self.is_abandoned(node, &error) => {
                 let left = cx.or_timeout(self.timeout).rest_since(began).time_left();
                 let first = Reconfiguration::new(&self.list, Claim::First, &self.connect, left)?;
                 first.install(&|| false).map_err(StoreError::before_anything)?;
@@ -144,7 +144,7 @@ impl Ring {
     ///
     /// This happens if the first run on a new ring is killed.
     fn is_abandoned(&self, node: &dyn Node, error: &StoreError) -> bool {
-        error.kind() == ErrorKind::Unreachable
+        error.kind == ErrorKind::Unreachable
             && !error.maybe_done
             && node.step(Step::Look).is_ok_and(|reply| reconfigure::is_abandoned(&reply, &self.list))
     }
@@ -159,7 +159,7 @@ impl Ring {
     /// Fails if another node belongs to a different list.
     fn or_if_blank<T>(&self, answer: Result<T, StoreError>, default: impl FnOnce() -> T) -> Result<T, StoreError> {
         match answer {
-            Err(error) if error.kind() == ErrorKind::Unprepared => {
+            Err(error) if error.kind == ErrorKind::Unprepared => {
                 for result in self.ask_all(|node| self.check_readable(node))? {
                     result.or_else(|error| if error.is_temporary() { Ok(()) } else { Err(error) })?;
                 }

@@ -129,7 +129,7 @@ impl<'a> Reconfiguration<'a> {
 
     /// Adds a remedy to the error of an unreachable node that is not in the new list.
     fn add_remedy(&self, error: StoreError, name: &str) -> StoreError {
-        if self.list.has(name) || error.kind() != ErrorKind::Unreachable {
+        if self.list.has(name) || error.kind != ErrorKind::Unreachable {
             return error;
         }
         let message = format!(
