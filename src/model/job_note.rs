@@ -99,6 +99,8 @@ pub(crate) struct Dismissal {
 pub struct Mark {
     pub(super) name: String,
     pub(crate) rank: u64,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 /// The marks that this version raises. Each variant says what its rank is.
@@ -149,7 +151,7 @@ pub(crate) enum MarkName<'a> {
 
 impl MarkName<'_> {
     pub(crate) fn at(self, rank: u64) -> Mark {
-        Mark { name: self.to_string(), rank }
+        Mark { name: self.to_string(), rank, unknown: Unknown::new() }
     }
 }
 

@@ -3,8 +3,8 @@
 //! Different versions of dlock share a store while a fleet is upgraded. The format therefore has these rules:
 //!
 //! - All versions can read layout 1.
-//! - New facts go into new fields. Older versions ignore these fields, but keep them. No field changes its name or
-//!   meaning. `legacy.rs` tells whether such a field is out of date.
+//! - New facts go into new fields. Older versions ignore these fields, but keep them. No field changes its name,
+//!   meaning, type or range: a value that a version cannot read counts as missing, and is lost. `legacy.rs` tells whether such a field is out of date.
 //! - The script of Redis and the partial parsers search the text. So a false flag is absent, and the fields keep their order.
 //! - A record with a higher layout ends every run of an older version that reads it. A version may read a new layout,
 //!   but it must not write it before an administrator has run `dlock setup`. That command first says what the new
