@@ -195,7 +195,8 @@ impl Quorum {
         let merged = merge::merge(self.nodes.len(), records.iter().map(|(_, record)| record.clone()).collect())?;
         self.restore_past(cx, &merged, records);
         if has_added && *key == Key::pauses() {
-            self.correct_all_keys(cx, &merged);
+            // This happens only once, and may take longer than the read of one key.
+            self.correct_all_keys(Cx { timeout: None, ..cx }, &merged);
         }
         Some(merged)
     }
