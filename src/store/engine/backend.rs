@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::call::{Call, Wait};
 use super::client::Client;
 use super::deletion::QUIET_TIME;
-use super::watch::PollingObserver;
 use crate::model::{
     AcquireRequest, Clock, CommandExit, Decision, Key, LevelId, Record, RefusedRun, Released, Timestamp, WAITER_TTL,
     WaitMode,
@@ -113,9 +112,7 @@ pub(in crate::store) trait Backend: Send + Sync + Sized {
     }
 
     /// See [`Store::observe`].
-    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>> {
-        Ok(Box::new(PollingObserver::new(key)))
-    }
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, Failure<Self>>;
 
     fn has_spare_connections(&self) -> Result<bool, Failure<Self>> {
         Ok(true)
@@ -354,7 +351,7 @@ impl<B: Backend> Connections for B {
     }
 
     fn reconnect(&self) {
-        self.client().idle.distrust();
+        self.client().idle.distrust(Cx::default());
     }
 
     fn reconnect_elsewhere(&self) {

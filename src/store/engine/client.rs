@@ -14,7 +14,7 @@ use crate::model::{Key, LevelId};
 use crate::os::clock::BootInstant;
 use crate::store::net::error::{ClassifyError, RequestError};
 use crate::store::net::pool::{ConnectionPool, PooledConnection};
-use crate::store::{Capabilities, Cx, StoreInfo, lock};
+use crate::store::{Capabilities, StoreInfo, lock};
 
 /// How long a process that ends waits for the threads that watch its leases.
 const LAST_WORDS: Duration = Duration::from_millis(50);
@@ -90,14 +90,6 @@ impl<C: PooledConnection, V> Client<C, V> {
     pub(in crate::store) const fn with_least_ttl(mut self, least_ttl: Duration) -> Self {
         self.info.capabilities.least_ttl = least_ttl;
         self
-    }
-
-    /// Keeps the connection of a call that has ended, for the next one.
-    pub(in crate::store) fn keep(&self, cx: Cx, connection: C) {
-        // Another try was faster, maybe because this connection leads to a former primary.
-        if !cx.is_abandoned() {
-            self.idle.keep(connection);
-        }
     }
 
     /// Notes for how long the server wants no request, if the failure says so.

@@ -95,7 +95,7 @@ pub(in crate::store) trait Server: Backend {
     /// Returns a connection to the pool if it can be used again. After a failure, late replies may still arrive on it.
     fn put_back(&self, connection: Self::Connection, failure: Option<&Failure<Self>>, cx: Cx) {
         if failure.is_none() {
-            self.client().keep(cx, connection);
+            self.client().idle.keep(cx, connection);
         }
     }
 

@@ -170,9 +170,8 @@ pub(in crate::store) fn change<S: Transactions + Overflow, T>(
             Err(failure) => failure,
             result => return result,
         };
-        // After an abandoned try, another one has found a connection that works.
-        if failure.is_timeout() && !call.cx.is_abandoned() {
-            server.client().idle.distrust();
+        if failure.is_timeout() {
+            server.client().idle.distrust(call.cx);
         }
         if failure.is_throttling() {
             let is_passing = server.client().rationing.note_throttling();

@@ -146,7 +146,7 @@ impl EtcdBackend {
         work: impl FnMut(&mut Connection, BootInstant) -> Result<T, RequestError>,
     ) -> Result<T, RequestError> {
         let (connection, done) = self.with_connection(cx.end(), work)?;
-        self.client.keep(cx, connection);
+        self.client.idle.keep(cx, connection);
         Ok(done)
     }
 

@@ -27,6 +27,7 @@ use super::wire::connection::{Connection, WatchConnection};
 use super::{EtcdBackend, lock};
 use crate::model::{Key, LevelId, LevelState, Mode, Record, WAITER_TTL, Waiter};
 use crate::os::clock::{BootInstant, jitter};
+use crate::store::Cx;
 use crate::store::engine::notify::{LOOK, WATCHERS};
 
 /// The length of a record's queue from which on new waiters go to the overflow queue.
@@ -179,7 +180,7 @@ impl EtcdBackend {
                 let watch = self.watch_own_level(connection, key, own.level, deadline)?;
                 Ok((watch, connection.request(&api::first(&name, &format!("{name}\0"), 1), deadline)?))
             })?;
-            self.client.idle.keep(connection);
+            self.client.idle.keep(Cx::default(), connection);
             let end = match entry.kvs.first() {
                 None => End::Moved,
                 Some(entry) => {
@@ -237,7 +238,7 @@ impl EtcdBackend {
                 })?;
             // The watch must be on the member that answers: another one may be frozen.
             let is_same_member = connection.server == *watch.server();
-            self.client.idle.keep(connection);
+            self.client.idle.keep(Cx::default(), connection);
             pause = match is_oldest {
                 Some(_) if !is_same_member => return Ok(End::Unknown),
                 Some(true) => CHECK_INTERVAL,

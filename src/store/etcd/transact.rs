@@ -100,7 +100,7 @@ impl EtcdBackend {
         self.backoffs.store(if result.is_ok() { 0 } else { call.backoffs }, Ordering::Relaxed);
         let result = result.map_err(|failure| failure.at_server(&swaps.connection.server))?;
         if swaps.is_usable {
-            self.client.keep(call.cx, swaps.connection);
+            self.client.idle.keep(call.cx, swaps.connection);
         }
         Ok(result)
     }

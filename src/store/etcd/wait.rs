@@ -15,6 +15,7 @@ use super::wire::api;
 use super::wire::connection::{Connection, WatchConnection};
 use crate::model::{Key, LevelId, LevelState, Record, Timestamp, WAITER_TTL};
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::WaitFor;
 use crate::store::engine::notify::{ACT, LOOK, WATCHERS};
 use crate::store::engine::precedence::YIELD_TIME;
@@ -156,7 +157,7 @@ impl Waiting<'_> {
             self.stream = Some(self.backend.open_watch(&connection, key, watch, others, self.deadline)?);
         }
         // Meanwhile, another thread may use it to release the key.
-        self.backend.client.idle.keep(connection);
+        self.backend.client.idle.keep(Cx::default(), connection);
         Ok(())
     }
 }
@@ -184,7 +185,7 @@ impl EtcdBackend {
             own_key: None,
         };
         sleep_until_due(&mut waiting, wait)?;
-        waiting.connection.into_iter().for_each(|connection| self.client.idle.keep(connection));
+        waiting.connection.into_iter().for_each(|connection| self.client.idle.keep(Cx::default(), connection));
         Ok(())
     }
 

@@ -83,7 +83,7 @@ impl MysqlBackend {
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&connection.server))?;
         if connection.roll_back(self.until()) {
-            self.client.idle.keep(connection);
+            self.client.idle.keep(Cx::default(), connection);
         }
         let mut diagnosis = Diagnosis::default();
         facts.report(&mut diagnosis);

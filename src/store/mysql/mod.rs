@@ -94,7 +94,7 @@ impl MysqlBackend {
     fn leave_busy_member(&self, cx: Cx, failure: &RequestError) {
         // After an abandoned try, another one has found a member that answers.
         if !cx.is_abandoned() && failure.is_of_this_member() && self.hosts.leave_member(failure.server()) {
-            self.client.idle.distrust();
+            self.client.idle.distrust(cx);
         }
     }
 

@@ -102,7 +102,7 @@ impl Server for MysqlBackend {
         if failure.is_some_and(|failure| failure.is_read_only() || failure.is_unknown()) {
             self.client.idle.clear();
         } else if !is_left && connection.roll_back(cx.end()) {
-            self.client.keep(cx, connection);
+            self.client.idle.keep(cx, connection);
         }
     }
 }

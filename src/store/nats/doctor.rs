@@ -87,7 +87,7 @@ impl NatsBackend {
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let server = connection.server.clone();
         let facts = self.collect(&mut connection, until).map_err(|failure| failure.at_server(&server))?;
-        self.client.idle.keep(connection);
+        self.client.idle.keep(Cx::default(), connection);
         let mut diagnosis = Diagnosis::default();
         facts.report(&mut diagnosis);
         diagnosis.findings.extend(CHECKS.iter().filter_map(|check| check(&facts)));
@@ -165,7 +165,7 @@ impl NatsBackend {
                     Received::Message { payload, .. } => {
                         let audit = serde_json::from_slice(&payload).ok();
                         if let Some(audit) = audit.filter(|audit: &Audit| audit.request == request) {
-                            self.client.idle.keep(connection);
+                            self.client.idle.keep(Cx::default(), connection);
                             return schema::parse_time(&audit.timestamp)
                                 .ok_or(RequestError::Server(ServerError::NoTime));
                         }

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use super::error::{ClassifyError, RequestError};
-use crate::store::lock;
+use crate::store::{Cx, lock};
 
 /// A connection that can be kept in a pool.
 pub(in crate::store) trait PooledConnection {
@@ -54,7 +54,11 @@ impl<C: PooledConnection> ConnectionPool<C> {
     }
 
     /// Returns a connection that has just answered to the pool.
-    pub(in crate::store) fn keep(&self, connection: C) {
+    pub(in crate::store) fn keep(&self, cx: Cx, connection: C) {
+        // Another try was faster, maybe because this connection leads to a former primary.
+        if cx.is_abandoned() {
+            return;
+        }
         lock(&self.trusted).push(connection);
         lock(&self.distrusted).take();
     }
@@ -62,7 +66,11 @@ impl<C: PooledConnection> ConnectionPool<C> {
     /// Stops to use the idle connections, because a firewall may have forgotten all of them.
     ///
     /// One stays open until another has answered.
-    pub(in crate::store) fn distrust(&self) {
+    pub(in crate::store) fn distrust(&self, cx: Cx) {
+        // Another try has found a connection that works.
+        if cx.is_abandoned() {
+            return;
+        }
         if let Some(last) = std::mem::take(&mut *lock(&self.trusted)).pop() {
             *lock(&self.distrusted) = Some(last);
         }
@@ -116,6 +124,7 @@ impl<C: PooledConnection> ConnectionPool<C> {
 #[cfg(test)]
 mod tests {
     use super::{ConnectionPool, PooledConnection};
+    use crate::store::Cx;
 
     impl PooledConnection for &str {
         fn is_usable(&mut self) -> bool {
@@ -125,8 +134,8 @@ mod tests {
 
     fn pool() -> ConnectionPool<&'static str> {
         let pool = ConnectionPool::default();
-        pool.keep("of the grant");
-        pool.keep("of the heartbeat");
+        pool.keep(Cx::default(), "of the grant");
+        pool.keep(Cx::default(), "of the heartbeat");
         pool
     }
 
@@ -141,11 +150,11 @@ mod tests {
     fn one_distrusted_connection_stays_until_another_has_answered() {
         for (has_answered, kept) in [(false, Some("of the heartbeat")), (true, None)] {
             let pool = pool();
-            pool.distrust();
-            pool.distrust();
+            pool.distrust(Cx::default());
+            pool.distrust(Cx::default());
             assert_eq!(pool.take(None, 0), None);
             if has_answered {
-                pool.keep("new");
+                pool.keep(Cx::default(), "new");
             }
             assert_eq!(pool.take_distrusted(), kept);
         }

@@ -97,7 +97,7 @@ impl PostgresBackend {
         let until = self.until();
         let mut connection = self.client.idle.take(None, 0).map_or_else(|| self.connect(Cx::until(until)), Ok)?;
         let facts = self.collect(&mut connection).map_err(|failure| failure.at_server(&connection.server))?;
-        self.client.idle.keep(connection);
+        self.client.idle.keep(Cx::default(), connection);
         let mut diagnosis = Diagnosis::default();
         facts.report(&mut diagnosis);
         diagnosis.findings.extend(CHECKS.iter().filter_map(|check| check(&facts)));

@@ -124,7 +124,7 @@ impl Server for PostgresBackend {
     fn put_back(&self, mut connection: Connection, failure: Option<&RequestError>, cx: Cx) {
         connection.stream.wire().hurry = CancelToken::default();
         if !failure.is_some_and(RequestError::needs_new_connection) && connection.roll_back(cx.end()) {
-            self.client.keep(cx, connection);
+            self.client.idle.keep(cx, connection);
         }
     }
 }

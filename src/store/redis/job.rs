@@ -18,7 +18,7 @@ impl RedisStore {
     /// Applies a note, and returns whether it had an effect.
     pub(super) fn apply_note(&self, cx: Cx, key: &Key, note: &JobNote) -> Result<bool, RequestError> {
         let is_mark = matches!(note, JobNote::Mark(_));
-        let options = if is_mark { RequestOptions::until(self.deadline(cx)) } else { self.durable(cx) };
+        let options = if is_mark { self.options(cx) } else { self.durable(cx) };
         if let JobNote::Start { level, starts } = note {
             // A start only depends on the lease, so it needs no read.
             let values = json!({ "starts": json!(starts).to_string() }).to_string();

@@ -111,6 +111,11 @@ impl RedisStore {
         cx.or_timeout(self.timeout).end()
     }
 
+    /// Returns the usual options of a request that begins now.
+    fn options<'a>(&self, cx: Cx<'a>) -> RequestOptions<'a> {
+        RequestOptions { cx, ..RequestOptions::until(self.deadline(cx)) }
+    }
+
     /// Sends commands that may be repeated to a node of a ring or a quorum. Fails if the server refuses one of them.
     fn ask_single_server(&self, commands: &[Cmd], until: BootInstant) -> Result<Vec<Value>, RequestError> {
         let server = self.router.server_of(0, until)?;
@@ -192,7 +197,7 @@ impl Store for RedisStore {
         let pauses_seen = if exit.is_some_and(|exit| exit.pauses_seen) { "1" } else { "" };
         let replicas = if exit.is_some_and(CommandExit::must_be_recorded) { self.address.replicas } else { 0 };
         // A repeated release would be answered with "not yours".
-        let options = RequestOptions { may_repeat: false, replicas, ..RequestOptions::until(self.deadline(cx)) };
+        let options = RequestOptions { may_repeat: false, replicas, ..self.options(cx) };
         let exit = exit.map_or_else(String::new, |exit| json!(exit).to_string());
         let args = [&*level.secret(), &exit, pauses_seen];
         let reply = self.run_script_with(options, key, "release", &args);

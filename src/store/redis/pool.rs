@@ -13,6 +13,7 @@ use super::error::{RequestError, ServerError};
 use super::{lock, reply};
 use crate::model::LevelId;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 use crate::store::net::cancel::CancelToken;
 use crate::store::net::credentials::CurrentCredentials;
 use crate::store::net::pool;
@@ -37,8 +38,10 @@ pub(super) struct ConnectionPool {
 }
 
 /// The options of a request.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RequestOptions {
+#[derive(Clone, Copy)]
+pub(super) struct RequestOptions<'a> {
+    /// The call that the request belongs to.
+    pub(super) cx: Cx<'a>,
     pub(super) until: BootInstant,
     /// Whether sending the commands twice has the same effect as sending them once.
     pub(super) may_repeat: bool,
@@ -50,9 +53,10 @@ pub(super) struct RequestOptions {
     pub(super) asking: bool,
 }
 
-impl RequestOptions {
-    pub(super) const fn until(until: BootInstant) -> Self {
-        Self { until, may_repeat: true, level: None, replicas: 0, asking: false }
+impl RequestOptions<'_> {
+    /// Returns the options of a request that has no hedges.
+    pub(super) fn until(until: BootInstant) -> Self {
+        Self { cx: Cx::default(), until, may_repeat: true, level: None, replicas: 0, asking: false }
     }
 }
 
@@ -99,7 +103,7 @@ impl ConnectionPool {
     ) -> Result<Vec<Value>, RequestError> {
         if let Some(connection) = self.take_idle(server, 0) {
             match self.ask_over(connection, commands, options) {
-                Err(failure) if options.may_repeat && failure.is_stale() => self.distrust(server),
+                Err(failure) if options.may_repeat && failure.is_stale() => self.distrust(options.cx, server),
                 done => return done,
             }
         }
@@ -121,20 +125,20 @@ impl ConnectionPool {
     }
 
     /// Returns a connection to the pool.
-    pub(super) fn keep(&self, connection: Connection) {
-        lock(&self.idle).entry(connection.server.clone()).or_default().keep(connection);
+    pub(super) fn keep(&self, cx: Cx, connection: Connection) {
+        lock(&self.idle).entry(connection.server.clone()).or_default().keep(cx, connection);
     }
 
     /// Stops to use the idle connections to a server that failed.
-    pub(super) fn distrust(&self, server: &Endpoint) {
+    pub(super) fn distrust(&self, cx: Cx, server: &Endpoint) {
         if let Some(idle) = lock(&self.idle).get(server) {
-            idle.distrust();
+            idle.distrust(cx);
         }
     }
 
     /// Does the same for all servers.
     pub(super) fn distrust_all(&self) {
-        lock(&self.idle).values().for_each(pool::ConnectionPool::distrust);
+        lock(&self.idle).values().for_each(|idle| idle.distrust(Cx::default()));
     }
 
     /// Takes the connections on which requests of this level got no answer.
@@ -161,12 +165,12 @@ impl ConnectionPool {
         let replies = ask(&mut connection, commands, options);
         // A read that was cancelled says nothing about the connection.
         if matches!(replies, Err(RequestError::Timeout)) && options.until.left().is_zero() {
-            self.distrust(&connection.server);
+            self.distrust(options.cx, &connection.server);
         }
         match (&replies, options.level) {
             // The server may be a demoted master. A new connection to the same address may reach a better one.
             (Ok(replies), _) if replies.iter().any(is_refusal) => {}
-            (Ok(_) | Err(RequestError::Server(ServerError::Unconfirmed(..))), _) => self.keep(connection),
+            (Ok(_) | Err(RequestError::Server(ServerError::Unconfirmed(..))), _) => self.keep(options.cx, connection),
             (Err(RequestError::Timeout), Some(level)) if lock(&self.unanswered).len() < MAX_UNANSWERED => {
                 lock(&self.unanswered).push((level, connection));
             }

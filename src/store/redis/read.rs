@@ -39,9 +39,9 @@ impl RedisStore {
             return Ok(());
         }
         let hello = RoutedCommand::new(0, redis::cmd("HELLO"));
-        match self.router.ask(&hello, RequestOptions::until(self.deadline(cx))) {
+        match self.router.ask(&hello, self.options(cx)) {
             Ok((reply, server)) if sentinel::field(&reply, "role") == Some("replica") => {
-                self.router.pool.distrust(&server);
+                self.router.pool.distrust(cx, &server);
                 let message = format!("{}: it is a replica, which may not know all locks", self.info.name);
                 return Err(StoreError::new(ErrorKind::Unreachable, message).before_anything());
             }
@@ -81,7 +81,7 @@ impl RedisStore {
         let requests: Vec<RoutedCommand> =
             keys.iter().map(|key| self.script_request("EVALSHA", key, "look", &[])).collect();
         let mut inspected: Vec<Option<Inspected>> = keys.iter().map(|_| None).collect();
-        for (indexes, answers) in self.router.ask_all(&requests, self.deadline(cx)) {
+        for (indexes, answers) in self.router.ask_all(&requests, self.options(cx)) {
             match answers {
                 Ok((replies, server)) => {
                     for (index, reply) in indexes.into_iter().zip(replies) {
@@ -161,7 +161,7 @@ impl RedisStore {
     fn server_clock(&self, slot: u16, server: &Endpoint, until: BootInstant) -> Result<Timestamp, RequestError> {
         let reply = self.router.ask_many_at(server, &[cmd("TIME")], RequestOptions::until(until));
         if reply.is_err() {
-            self.router.update_route(slot, server, None);
+            self.router.update_route(Cx::default(), slot, server, None);
         }
         match &reply?.0[..] {
             [Value::ServerError(error)] => Err(RequestError::from(error.clone()).at_server(server)),
@@ -269,8 +269,10 @@ impl RedisStore {
         };
         let requests: Vec<RoutedCommand> = indexes.iter().map(request).collect();
         let answered = match owner {
-            Some(owner) => self.router.ask_all_at(owner, &requests, (0..requests.len()).collect(), until),
-            None => self.router.ask_all(&requests, until),
+            Some(owner) => {
+                self.router.ask_all_at(owner, &requests, (0..requests.len()).collect(), RequestOptions::until(until))
+            }
+            None => self.router.ask_all(&requests, RequestOptions::until(until)),
         };
         for (_, answers) in answered {
             let found = answers.and_then(|(replies, server)| {

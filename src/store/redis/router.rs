@@ -9,6 +9,7 @@ use super::fan_out::fan_out;
 use super::pool::{ConnectionPool, RequestOptions, is_refusal};
 use super::sentinel::MasterResolver;
 use crate::os::clock::BootInstant;
+use crate::store::Cx;
 
 /// The servers of a store.
 pub(super) struct Router {
@@ -74,7 +75,7 @@ impl Router {
                 map.ask(request, options, |server, command, options| {
                     let asked = self.ask_at(server, command, options);
                     if asked.is_err() {
-                        self.pool.distrust(server);
+                        self.pool.distrust(options.cx, server);
                     }
                     asked.map(|(reply, _)| reply)
                 })
@@ -85,8 +86,7 @@ impl Router {
     /// Sends many commands that may be repeated, in one batch per server.
     ///
     /// Returns the indexes of the requests of each batch, with their replies or the error of the batch.
-    pub(super) fn ask_all(&self, requests: &[RoutedCommand], until: BootInstant) -> Vec<(Vec<usize>, Answers)> {
-        let options = RequestOptions::until(until);
+    pub(super) fn ask_all(&self, requests: &[RoutedCommand], options: RequestOptions) -> Vec<(Vec<usize>, Answers)> {
         let batch =
             |indexes: &[usize]| indexes.iter().map(|index| requests[*index].command.clone()).collect::<Vec<_>>();
         let all: Vec<usize> = (0..requests.len()).collect();
@@ -98,11 +98,11 @@ impl Router {
             Topology::Cluster(map) => map,
         };
         // Ignore errors: requests without a known server are sent one by one.
-        let _ = self.ensure_known(map, until);
+        let _ = self.ensure_known(map, options.until);
         let groups: Vec<_> = map.by_owner(requests.iter().map(|request| request.slot)).into_iter().collect();
         // Ask in parallel, so that a silent node does not use up the time of the others.
         let answers = fan_out(&groups, |(server, indexes)| match server {
-            Some(server) => self.ask_all_at(server, requests, indexes.clone(), until),
+            Some(server) => self.ask_all_at(server, requests, indexes.clone(), options),
             None => indexes.iter().map(|index| self.ask_one(requests, *index, options)).collect(),
         });
         match answers {
@@ -117,17 +117,16 @@ impl Router {
         server: &Endpoint,
         requests: &[RoutedCommand],
         indexes: Vec<usize>,
-        until: BootInstant,
+        options: RequestOptions,
     ) -> Vec<(Vec<usize>, Answers)> {
-        let options = RequestOptions::until(until);
         let commands: Vec<Cmd> = indexes.iter().map(|index| requests[*index].command.clone()).collect();
         let (replies, server) = match self.ask_many_at(server, &commands, options) {
             Ok(asked) => asked,
             Err(failure) => {
-                self.update_route(0, server, None);
+                self.update_route(options.cx, 0, server, None);
                 // If another node has taken over, it has all of these slots. Without time for another try, the
                 // error stays that of `server`.
-                let first = indexes.first().filter(|_| until.left() > MIN_TRY);
+                let first = indexes.first().filter(|_| options.until.left() > MIN_TRY);
                 if first.is_some_and(|first| self.ask_one(requests, *first, options).1.is_ok()) {
                     return indexes.into_iter().map(|index| self.ask_one(requests, index, options)).collect();
                 }
@@ -179,7 +178,13 @@ impl Router {
     }
 
     /// Updates the topology after a server failed or refused a command. Returns the redirection in its reply, if any.
-    pub(super) fn update_route(&self, slot: u16, server: &Endpoint, refusal: Option<&Value>) -> Option<Redirection> {
+    pub(super) fn update_route(
+        &self,
+        cx: Cx,
+        slot: u16,
+        server: &Endpoint,
+        refusal: Option<&Value>,
+    ) -> Option<Redirection> {
         match &self.topology {
             Topology::One(_) => return None,
             Topology::Sentinel(resolver) => resolver.forget(server),
@@ -195,7 +200,7 @@ impl Router {
                 }
             }
         }
-        self.pool.distrust(server);
+        self.pool.distrust(cx, server);
         None
     }
 
@@ -228,7 +233,7 @@ impl Router {
                 return asked;
             }
             resolver.forget(&master);
-            self.pool.distrust(&master);
+            self.pool.distrust(options.cx, &master);
             if is_fresh || !is_unexecuted {
                 return asked;
             }

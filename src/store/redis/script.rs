@@ -46,13 +46,13 @@ impl RedisStore {
     }
 
     /// Returns the options of a write that counts only once the replicas of the URL have it.
-    pub(super) fn durable(&self, cx: Cx) -> RequestOptions {
-        RequestOptions { replicas: self.address.replicas, ..RequestOptions::until(self.deadline(cx)) }
+    pub(super) fn durable<'a>(&self, cx: Cx<'a>) -> RequestOptions<'a> {
+        RequestOptions { replicas: self.address.replicas, ..self.options(cx) }
     }
 
     /// Runs an operation on a key.
     pub(super) fn run_script(&self, cx: Cx, key: &Key, op: &str, args: &[&str]) -> Result<ScriptReply, RequestError> {
-        self.run_script_with(RequestOptions::until(self.deadline(cx)), key, op, args)
+        self.run_script_with(self.options(cx), key, op, args)
     }
 
     /// Runs an operation on a key with these options.

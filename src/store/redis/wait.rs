@@ -259,7 +259,7 @@ impl RedisStore {
             requests.push(request(sign));
         }
         let mut replies = vec![Value::Nil; requests.len()];
-        for (indexes, answers) in self.router.ask_all(&requests, BootInstant::now().after(self.timeout)) {
+        for (indexes, answers) in self.router.ask_all(&requests, self.options(Cx::default())) {
             let (answers, server) = answers?;
             for (index, reply) in indexes.into_iter().zip(answers) {
                 replies[index] = accepted(reply).map_err(|failure| failure.at_server(&server))?;
@@ -305,11 +305,11 @@ impl RedisStore {
                 // The server may only be slow. The next renewal of a holder has no time to look for it again.
                 Err(failure) if failure.is_timeout() && reserved > 0 => None,
                 Err(_) => {
-                    self.router.update_route(slot, &server, None);
+                    self.router.update_route(Cx::default(), slot, &server, None);
                     None
                 }
             };
-            match refusal.and_then(|refusal| self.router.update_route(slot, &server, Some(refusal))) {
+            match refusal.and_then(|refusal| self.router.update_route(Cx::default(), slot, &server, Some(refusal))) {
                 Some(Redirection::Moved(to)) => (server, asking) = (to, false),
                 Some(Redirection::Ask(to)) => (server, asking) = (to, true),
                 Some(Redirection::TryAgain | Redirection::Down) | None => {
@@ -350,7 +350,7 @@ impl RedisStore {
         let mut pop = cmd("BLPOP");
         pop.arg(lists).arg(format!("{:.3}", span.as_secs_f64()));
         let reply = connection.ask_blocking(pop, span, grace)?;
-        pool.keep(connection);
+        pool.keep(Cx::default(), connection);
         Ok(reply)
     }
 }

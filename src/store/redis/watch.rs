@@ -19,7 +19,7 @@ use super::{RedisStore, reply};
 use crate::model::{Key, Record};
 use crate::os::clock::BootInstant;
 use crate::os::signal;
-use crate::store::{Changed, ErrorKind, Observer, StoreError};
+use crate::store::{Changed, Cx, ErrorKind, Observer, StoreError};
 
 /// How long the server may be silent before it is asked for a sign of life.
 const MAX_SILENCE: Duration = Duration::from_secs(8);
@@ -47,7 +47,7 @@ impl Subscription {
         let server = store.router.server_of(slot, until)?;
         let subscribed = Self::open(store, &server, key, until);
         if subscribed.is_err() {
-            store.router.update_route(slot, &server, None);
+            store.router.update_route(Cx::default(), slot, &server, None);
         }
         subscribed.map_err(|failure| failure.at_server(&server))
     }

@@ -162,7 +162,7 @@ impl Run {
                 break ended;
             }
             let now = BootInstant::now();
-            match result.as_ref().map_err(StoreError::kind) {
+            match result.as_ref().map_err(|error| error.kind) {
                 Ok(Some(TryResult::Taken(_))) => {
                     was_taken = true;
                     seen.told_to_wait.get_or_insert(now);

@@ -13,6 +13,7 @@ use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::overflow::{BATCH_SIZE, HELPERS};
 use crate::store::engine::snapshot::Snapshot;
 use crate::store::engine::wait::Waits;
+use crate::store::engine::watch::PollingObserver;
 use crate::store::engine::{
     Backend, Begun, Call, Client, Entry, Overflow, Place, QueueLimits, Read, Server, Swapped, Transactions, Wait,
     Write, use_engine,
@@ -21,7 +22,7 @@ use crate::store::net::coarse_time::CoarseTime;
 use crate::store::net::error::{self, ClassifyError};
 use crate::store::net::pool::PooledConnection;
 use crate::store::net::socket::Endpoint;
-use crate::store::{Cx, ErrorKind, Page, Scope, StoreError};
+use crate::store::{Cx, ErrorKind, Observer, Page, Scope, StoreError};
 
 pub(super) type RequestError = error::RequestError<Refusal>;
 
@@ -106,6 +107,10 @@ impl Backend for MemoryBackend {
     type Version = u64;
 
     use_engine!();
+
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        Ok(Box::new(PollingObserver::new(key)))
+    }
 
     fn client(&self) -> &Client<Connection, u64> {
         &self.client

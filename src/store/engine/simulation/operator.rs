@@ -36,7 +36,7 @@ fn intervene(store: &dyn Store, key: &Key) -> Result<(), StoreError> {
             let record = store.inspect(key)?;
             let waiters: Vec<_> = record.iter().flat_map(|record| &record.queue).map(|waiter| waiter.lease).collect();
             if let Some(waiter) = (!waiters.is_empty()).then(|| pick(&waiters))
-                && store.edit(Cx::default(), key, &Edit::RemoveWaiter { waiter: waiter, by: info })?.has_effect
+                && store.edit(Cx::default(), key, &Edit::RemoveWaiter { waiter, by: info })?.has_effect
             {
                 checks::note_removal(waiter);
             }

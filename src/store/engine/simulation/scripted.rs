@@ -9,11 +9,12 @@ use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::engine::snapshot::Snapshot;
 use crate::store::engine::wait::Waits;
+use crate::store::engine::watch::PollingObserver;
 use crate::store::engine::{
     Admission, Backend, Client, Entry, Liveness, Overflow, Read, Server, Swapped, Transactions, Wait, Write, use_engine,
 };
 use crate::store::net::socket::Endpoint;
-use crate::store::{Cx, Inspected, Page, Query, Scope, Store, StoreError, Transact as _, WaitFor, lock};
+use crate::store::{Cx, Inspected, Observer, Page, Query, Scope, Store, StoreError, Transact as _, WaitFor, lock};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -76,6 +77,10 @@ impl Backend for Scripted {
     type Version = ();
 
     use_engine!();
+
+    fn observer(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, RequestError> {
+        Ok(Box::new(PollingObserver::new(key)))
+    }
 
     fn client(&self) -> &Client<Connection, ()> {
         &self.client
@@ -147,7 +152,7 @@ impl Server for Scripted {
 
     /// Keeps each connection, like a backend that can roll back.
     fn put_back(&self, connection: Connection, _: Option<&RequestError>, _: Cx) {
-        self.client.idle.keep(connection);
+        self.client.idle.keep(Cx::default(), connection);
     }
 }
 

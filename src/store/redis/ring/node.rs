@@ -8,7 +8,6 @@ use super::membership::{KeyHistory, Membership, Node, NodeList, Outcome, Step, S
 use crate::model::{Fence, Key, LAYOUT, LeaseId, Timestamp};
 use crate::store::redis::cluster::RoutedCommand;
 use crate::store::redis::error::RequestError;
-use crate::store::redis::pool::RequestOptions;
 use crate::store::redis::record::JOB_FIELDS;
 use crate::store::redis::reply::{self, Reply};
 use crate::store::redis::script::micros;
@@ -62,7 +61,7 @@ impl RedisStore {
         };
         // Steps can be repeated without further effect. But the state in a later reply may include changes by other
         // callers.
-        let options = RequestOptions::until(self.deadline(Cx::default()));
+        let options = self.options(Cx::default());
         let (reply, server) = self.router.ask(&RoutedCommand::new(0, command), options)?;
         step_reply(reply).map_err(|failure| failure.at_server(&server))
     }
