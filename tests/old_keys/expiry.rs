@@ -3,10 +3,8 @@
 use std::fs::File;
 use std::time::{Duration, SystemTime};
 
-use crate::support::calls::Calls as _;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, finish};
-use dlock::store::Cx;
 
 const DAY: u32 = 86_400;
 
@@ -51,7 +49,9 @@ fn a_directory_drops_a_key_400_days_after_its_last_run_unless_it_was_taken_out_o
 #[test(quick(redis))]
 fn redis_drops_a_key_30_days_after_its_last_run_unless_it_was_taken_out_of_a_pause() {
     use dlock::model::{Key, LeaseId, OwnerInfo, Pause, Timestamp};
-    use dlock::store::{Address, RedisStore, Store as _};
+    use dlock::store::{Address, Cx, RedisStore, Store as _};
+
+    use crate::support::calls::Calls as _;
 
     use crate::support::ask::ask;
 
