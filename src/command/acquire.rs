@@ -74,13 +74,14 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         Answer::Renewed(lease) => (lease, false),
         Answer::Obstructed(key, obstacle) => {
             let skip = stop::skip_for_obstacle(&obstacle, &options).ok_or_else(|| stop::lease_without_keeper(&key))?;
-            return Ok(skip.announce(&*store, limit.last_requests()));
+            return Ok(skip.announce(&*store));
         }
         Answer::Busy(taken) => {
             let taken = TakenKey::find(&taken, &options.key);
             let own_script = OwnScript::of_acquire(&taken, &options);
-            let skip = acquire::skip_busy(&options, settings, &*store, &taken, own_script);
-            return Ok(skip.announce(&*store, limit.last_requests()));
+            let mut skip = acquire::skip_busy(&options, settings, &*store, &taken, own_script);
+            skip.cx = limit.last_requests();
+            return Ok(skip.announce(&*store));
         }
         Answer::Refused(_, refusal) => return Ok(acquire::report_refusal(&options, refusal).0),
         Answer::Signal(signal) => return Ok(end_by(signal, keeper, &options)),

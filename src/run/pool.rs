@@ -132,6 +132,7 @@ impl KeyPool {
         let message = format!("no key is free{}: {holders}{end}", messages::place(run.settings, store));
         run.report.set_holders(&first.holders, first.now);
         let mut skip = Skip::busy(options, &first.holders, message);
+        skip.cx = run.limit.last_requests();
         // The trace tells only of the first key.
         let is_paused = |key: &Key| TakenKey::find(taken, key).holders.iter().any(|holder| holder.pause.is_some());
         skip.reason = if self.keys.iter().all(is_paused) { SkipReason::Paused } else { SkipReason::Timeout };

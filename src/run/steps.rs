@@ -65,7 +65,7 @@ impl Run<'_> {
             if !self.plan.options.also.is_empty() {
                 skip.trace_at(&self.plan.options.request);
             }
-            skip.announce(&*self.store, self.supervision.limit.last_requests());
+            skip.announce(&*self.store);
             if self.plan.pool.is_some() && self.leases.is_empty() {
                 // The threads that have watched the keys may keep the store from being dropped.
                 self.store.connections().close();
@@ -188,7 +188,11 @@ impl Run<'_> {
             // From now on, this is a run of the key that it has got.
             self.plan.options.request.key = pool.acquire(&mut acquisition, &mut self.leases)?;
         } else if let Some(busy) = acquisition.acquire_all(&mut self.leases)? {
-            return Err(self.give_up(busy));
+            let mut stop = self.give_up(busy);
+            if let Stop::Skip(skip) = &mut stop {
+                skip.cx = self.supervision.limit.last_requests();
+            }
+            return Err(stop);
         }
         self.report.set_leases(&self.plan.options.request.key, &self.leases);
         Ok(())

@@ -67,6 +67,8 @@ pub(crate) struct Skip {
     pub(super) is_mistake: bool,
     code: MessageCode,
     traces: Vec<Trace>,
+    /// The context of the traces. A run that gives up its wait has little time for them.
+    pub(crate) cx: Cx<'static>,
 }
 
 /// The note of a skipped run in the record of a key. It tells users why a job did not run.
@@ -85,7 +87,7 @@ impl Skip {
         message: String,
     ) -> Self {
         let traces = vec![Trace::new(options, &reason, by)];
-        Self { reason, message, exit_code: options.conflict, is_mistake: false, code, traces }
+        Self { reason, message, exit_code: options.conflict, is_mistake: false, code, traces, cx: Cx::default() }
     }
 
     /// Returns the skip of a request whose key these holders still have.
@@ -108,9 +110,9 @@ impl Skip {
     }
 
     /// Tells the user and the store. Returns the exit status.
-    pub(crate) fn announce(&self, store: &dyn Store, cx: Cx) -> ExitStatus {
+    pub(crate) fn announce(&self, store: &dyn Store) -> ExitStatus {
         self.log();
-        self.traces.iter().for_each(|trace| trace.write(store, cx));
+        self.traces.iter().for_each(|trace| trace.write(store, self.cx));
         ExitStatus::Code(self.exit_code)
     }
 
