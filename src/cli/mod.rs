@@ -1,4 +1,4 @@
-//! Defines and parses the command line. [`crate::config`] resolves the values.
+//! Defines and parses the command line. `config` resolves the values.
 
 pub(crate) mod args;
 mod help;

@@ -30,7 +30,7 @@ pub enum Edit {
         /// A level that holds the key, and gives it back.
         instead_of: Option<LevelId>,
     },
-    /// Notes that a run did not get the key; see [`Record::note_refusal`]. A store may leave some of them out.
+    /// Notes that a run did not get the key; see `Record::note_refusal`. A store may leave some of them out.
     NoteRefusal(RefusedRun),
     /// Stores the schedule of the key's job; see [`Record::set_schedule`].
     SetSchedule(Schedule),

@@ -12,7 +12,7 @@ use crate::store::StoreError;
 pub trait Observer: Send {
     /// Waits for a change that is not in the records `shown`, at most for `timeout`.
     ///
-    /// Nothing is reported when a lease ends because of its time. [`Record::next_end`] tells when that happens.
+    /// Nothing is reported when a lease ends because of its time. `Record::next_end` tells when that happens.
     ///
     /// # Errors
     /// [`StoreError`]: later changes may be missed. The caller needs a new observer.

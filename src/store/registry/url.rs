@@ -292,7 +292,7 @@ impl StoreUrl {
     }
 }
 
-/// Writes the same text as [`Store::describe`](crate::store::Store::describe).
+/// Writes the name that the open store has in messages.
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match_url!(self, path => write!(f, "{}", path.display()), address => write!(f, "{address}"))
