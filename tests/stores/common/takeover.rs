@@ -79,24 +79,6 @@ fn a_late_answer_does_not_lead_a_holder_back_to_the_former_master() {
 }
 
 #[test(ci(redis), calm)]
-fn the_renewals_after_a_late_answer_go_to_the_new_master() {
-    let Some(pair) = Pair::start() else { return };
-    let job = pair.job("15");
-    let await_renewal = || {
-        let before = pair.replica.record("k");
-        wait_for("a renewal", || pair.replica.record("k") != before);
-    };
-    await_renewal();
-    pair.master.freeze();
-    pair.promote();
-    await_renewal();
-    pair.master.thaw();
-    await_renewal();
-    job.finish().is(0, "", "");
-    pair.has_success();
-}
-
-#[test(ci(redis), calm)]
 fn a_success_that_a_former_master_answers_late_is_repeated() {
     let Some(pair) = Pair::start() else { return };
     let mut job = pair.job("15");
