@@ -14,7 +14,7 @@ use crate::holder;
 use crate::model::{Key, Pause, Record};
 use crate::os::mutex::lock;
 use crate::store::diagnosis::Finding;
-use crate::store::{Cx, ErrorKind, OpenMode, Query, RefreshingStore, Store, StoreError, parallel};
+use crate::store::{Cx, ErrorKind, OpenMode, Query, RefreshingStore, Store, StoreError, StoreUrl, parallel};
 
 /// After so many keys in a row have found a server unreachable, its other keys are left out.
 const MAX_FAILURES: usize = 3;
@@ -121,10 +121,12 @@ pub(crate) fn open_store(settings: &Settings, mode: OpenMode) -> Result<Arc<dyn 
     }
     let url = settings.store.value.clone();
     let settings = settings.clone();
-    let identity = settings.store.value.identity();
-    // A lock never moves to another store.
-    let read_url = move || settings.read_store_again().ok().filter(|url| url.identity() == identity);
-    Ok(Arc::new(RefreshingStore::new(url, store, Box::new(read_url))))
+    Ok(Arc::new(RefreshingStore::new(url, store, Box::new(move || renewed_url(&settings)))))
+}
+
+/// Reads the URL of the store again. Returns `None` if that fails, or if it names another store: a lock never moves.
+pub(crate) fn renewed_url(settings: &Settings) -> Option<StoreUrl> {
+    settings.read_store_again().ok().filter(|url| url.identity() == settings.store.value.identity())
 }
 
 /// Runs a request to the store. Retries it for `--store-timeout` while the store is unreachable.

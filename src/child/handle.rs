@@ -51,6 +51,24 @@ pub(crate) struct Guardian {
     pub(super) witness: AtomicI32,
 }
 
+/// The process in which [`Guardian::fork`] returns.
+pub(crate) enum Side {
+    Dlock(Guardian),
+    Guardian(Parent),
+}
+
+/// dlock as its guardian sees it.
+pub(crate) struct Parent(OwnedFd);
+
+impl Parent {
+    /// Waits until dlock has died, or has called [`Guardian::let_go`]. Otherwise dlock kills the guardian.
+    pub(crate) fn await_end(self) {
+        // dlock may have missed the last report. After an error, it has ended already.
+        let _ = shutdown(self.0.as_raw_fd(), Shutdown::Write);
+        channel::await_close(&self.0);
+    }
+}
+
 /// What ends a wait of dlock while it supervises the command.
 pub(super) enum News {
     Event(Event),
@@ -76,7 +94,7 @@ pub(super) enum News {
 }
 
 impl Guardian {
-    /// Forks the guardian. Returns `None` in the guardian itself, after it has done its work.
+    /// Forks the guardian. In the guardian itself, this returns once all work has ended.
     ///
     /// This must be called before the process starts a thread, and while it blocks all signals. The command starts with
     /// the signal state `inherited`. If dlock is killed, the guardian stops the command and calls `on_dlock_killed` with
@@ -89,7 +107,7 @@ impl Guardian {
         policy: Policy,
         inherited: SignalState,
         on_dlock_killed: &dyn Fn(bool),
-    ) -> io::Result<Option<Self>> {
+    ) -> io::Result<Side> {
         let previous_children = process_tree::children().map_err(|error| {
             let unlisted = || format!("/proc does not list the children of a process: {}", sys::words(&error));
             io::Error::other(crate::os::process::missing_proc().map_or_else(unlisted, String::from))
@@ -100,7 +118,7 @@ impl Guardian {
             ForkResult::Parent { child } => {
                 let (command_may_run, is_reaped, has_failed, background_signal, witness) = Default::default();
                 let (socket, pid) = (own_socket, child);
-                Ok(Some(Self {
+                Ok(Side::Dlock(Self {
                     socket,
                     pid,
                     previous_children,
@@ -116,7 +134,7 @@ impl Guardian {
             ForkResult::Child => {
                 drop(own_socket);
                 guardian::watch(&guardian_socket, program, policy, inherited, on_dlock_killed);
-                Ok(None)
+                Ok(Side::Guardian(Parent(guardian_socket)))
             }
         }
     }
@@ -248,6 +266,13 @@ impl Guardian {
         let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Write);
     }
 
+    /// Lets the guardian outlive this process, unless it still has a command to kill.
+    pub(crate) fn let_go(&self) {
+        if !self.command_may_run.load(Ordering::Relaxed) && !self.is_reaped.swap(true, Ordering::Relaxed) {
+            self.hang_up();
+        }
+    }
+
     pub(super) fn kill(&self) {
         // After a successful wait the process id may belong to another process.
         if !self.is_reaped.swap(true, Ordering::Relaxed) {
@@ -275,9 +300,9 @@ impl Drop for Guardian {
         if !self.command_may_run.load(Ordering::Relaxed) {
             return self.kill();
         }
-        if channel::send(&self.socket, &GuardianMessage::Kill, &[]).is_err() {
-            self.hang_up();
-        }
+        // Without the message, the guardian stops the command when it finds the socket closed.
+        let _ = channel::send(&self.socket, &GuardianMessage::Kill, &[]);
+        self.hang_up();
         let _ = sys::wait(Some(self.pid), WaitPidFlag::empty());
     }
 }

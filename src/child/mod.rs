@@ -14,7 +14,7 @@ mod relay;
 mod supervise;
 mod supervisor;
 
-pub(crate) use self::handle::Guardian;
+pub(crate) use self::handle::{Guardian, Side};
 pub(crate) use self::launch::{Environment, Program, find_program, is_executable, places_of_program};
 pub(crate) use self::message::Work;
 pub(crate) use self::process_tree::{children_of, warn_of_kill, warn_of_protected};

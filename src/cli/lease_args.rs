@@ -157,7 +157,7 @@ pub(crate) struct AcquireArgs {
     /// Let up to N holders have the lock at once
     #[arg(long, value_name = "N", help_heading = "Lease", allow_negative_numbers = true)]
     pub(crate) slots: Option<u32>,
-    /// Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]
+    /// Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 175s plus --kill-after; 30s on a quorum]
     #[arg(long, value_name = "DUR", help_heading = "Lease", allow_hyphen_values = true)]
     pub(crate) ttl: Option<String>,
     /// Keep the lock for at least DUR, even if it is released sooner
@@ -223,7 +223,7 @@ pub(crate) struct Renew {
     /// The lease.
     #[command(flatten)]
     pub(crate) mine: LeaseArgs,
-    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with --owner, the --ttl of acquire]
+    /// Let the lease last DUR from now, at least 500ms; never shortens it [default: 3m, or 30s on a quorum; with --owner, the --ttl of acquire]
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) ttl: Option<String>,
 }

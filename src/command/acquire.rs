@@ -19,7 +19,7 @@ use crate::connect;
 use crate::events::event_loop::EventLoop;
 use crate::exit::{self, Code, ExitError, ExitStatus};
 use crate::holder::wait::{self, Answer, Claim, Joining, TakenKey, WaitLimit};
-use crate::holder::{Lease, LeaseSet};
+use crate::holder::{Lease, LeaseSet, Ledger};
 use crate::keeper::{Forked, Keeper, kept};
 use crate::model::{AcquireRequest, Refusal};
 use crate::os::clock::BootInstant;
@@ -28,7 +28,7 @@ use crate::output;
 use crate::run::lease::enclosing::{self, Fate, OwnScript};
 use crate::run::lease::prepare::prepare;
 use crate::run::lease::stop::{self, Stop};
-use crate::run::lease::{acquire, replace};
+use crate::run::lease::{acquire, late_release, replace};
 use crate::run::lints;
 use crate::store::{Cx, OpenMode, Store};
 use crate::view::json::{SCHEMA, millis, rfc3339};
@@ -55,6 +55,12 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         Ok(store) => store,
         Err(Stop::Signal(signal)) => return Ok(end_by(signal, keeper, &options)),
         Err(stop) => return stop.into_exit(),
+    };
+    let ledger = keeper.as_ref().map(|_| Ledger::new()).transpose();
+    let ledger = ledger.map_err(|error| ExitError::os("cannot start the keeper", &error))?;
+    let store = match &ledger {
+        Some(ledger) => ledger.attach(store),
+        None => store,
     };
     let request = request(&options, &*store, keeper.as_ref(), &mut events)?;
     let claim = |joining| Claim::new(Arc::clone(&store), options.key.clone(), request, joining);
@@ -112,6 +118,7 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         (None, Some(mut keeper)) => {
             let exit = keeper.keep(lease, &mut held, &mut events);
             acquire::release_all(held, &|_| Some(exit.clone()), true);
+            ledger.iter().for_each(|ledger| late_release::persist(settings, ledger));
         }
         _ => {}
     }

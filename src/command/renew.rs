@@ -2,7 +2,7 @@
 
 use crate::cli::args;
 use crate::config::LeaseName;
-use crate::config::settings::Settings;
+use crate::config::settings::{Settings, ttl_for_release};
 use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
@@ -13,14 +13,15 @@ use crate::store::{Cx, OpenMode, Store};
 /// Extends the lease to the ttl from now. A lease with an owner has a ttl of its own.
 pub(super) fn renew(renew: &args::Renew, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let name = LeaseName::read(&renew.mine)?;
-    let ttl = settings.ttl(renew.ttl.as_deref())?.value;
+    let setting = settings.ttl(renew.ttl.as_deref())?;
     let cx = script_lease::context(&name);
     let store = connect::open_in(cx, settings, OpenMode::Look)?;
     let Some(hold) = script_lease::read(settings, &*store, &name)? else { return Ok(script_lease::report_lost(&name)) };
-    let ttl = acquire::effective_ttl(hold.terms().ttl().filter(|_| renew.ttl.is_none()).unwrap_or(ttl), &*store);
+    let own_ttl = hold.terms().ttl().filter(|_| renew.ttl.is_none());
+    let ttl = acquire::effective_ttl(own_ttl.unwrap_or(setting.value), &*store);
     let (key, timeout) = (name.key.clone(), settings.store_timeout.value);
     let attempt = move |store: &dyn Store, cx: Cx| store.renew(cx, &key, hold.lease, ttl);
-    match holder::send_briefly(&store, ttl, timeout, attempt)?.result {
+    match holder::send_briefly(&store, own_ttl.unwrap_or_else(|| ttl_for_release(&setting)), timeout, attempt)?.result {
         Renewed::Until(_) => Ok(ExitStatus::OK),
         Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&name)),
     }

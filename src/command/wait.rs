@@ -31,7 +31,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) fn wait(wait: &args::Wait, settings: &Settings) -> Result<ExitStatus, ExitError> {
     let key = config::key(&wait.key)?;
     let timeout = wait.wait.as_ref().map(|text| config::parse_duration("--wait", text)).transpose()?;
-    let mut limit = WaitLimit::new(Timeouts { wait: timeout, store: settings.store_timeout.value }, BootInstant::now());
+    let mut limit = WaitLimit::new(
+        Timeouts { wait: timeout, store: settings.store_timeout.value, release: Duration::MAX },
+        BootInstant::now(),
+    );
     let (mut events, _) = exit::listen_to_signals()?;
     let filter = if key.is_pattern() {
         KeyFilter::NamedOrMatching { names: vec![key.clone()], free: false }

@@ -13,8 +13,8 @@ use nix::unistd::{Uid, User, geteuid, gethostname};
 use super::duration::{parse_duration, parse_period, positive};
 use super::job_rule;
 use super::keys::key;
-use super::origin::flag;
-use super::settings::Settings;
+use super::origin::{Setting, flag};
+use super::settings::{LeaseTimes, Settings, ttl_for_release};
 use crate::child::{Awaited, MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
@@ -77,15 +77,15 @@ impl RequestOptions {
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
-        let ttl = settings.ttl(args.ttl.as_deref())?.value;
-        Self::with_ttl(key, args, ttl, program, settings)
+        let ttl = settings.ttl(args.ttl.as_deref())?;
+        Self::with_ttl(key, args, &ttl, program, settings)
     }
 
     /// Parses the options of a request whose ttl is already known.
     fn with_ttl(
         key: Key,
         args: args::AcquireArgs,
-        ttl: Duration,
+        ttl: &Setting<Duration>,
         program: Option<String>,
         settings: &Settings,
     ) -> Result<Self, ExitError> {
@@ -107,8 +107,8 @@ impl RequestOptions {
         Ok(Self {
             key,
             mode,
-            ttl,
-            limits: Timeouts { wait, store: settings.store_timeout.value },
+            ttl: ttl.value,
+            limits: Timeouts { wait, store: settings.store_timeout.value, release: ttl_for_release(ttl) },
             conflict: args.conflict_exit_code.unwrap_or(Code::Busy.number()),
             if_fence: args.if_fence.map(Fence),
             min_hold: args.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,
@@ -144,11 +144,11 @@ impl RunOptions {
         let name = name.ok_or_else(|| ExitError::usage("the command has no name"))?;
         let program = Program { name, args: command.collect() };
         let program_name = Path::new(&program.name).file_name().unwrap_or(&program.name);
-        let ttl = settings.ttl(run.terms.ttl.as_deref())?;
-        let kill_after = settings.kill_after(run.kill_after.as_deref(), &ttl)?.value;
+        let LeaseTimes { ttl, kill_after } =
+            settings.lease_times(run.terms.ttl.as_deref(), run.kill_after.as_deref())?;
         // A longer name cannot be started, but would fill the record.
         let program_name = Some(program_name.to_string_lossy().chars().take(MAX_PROGRAM).collect());
-        let request = RequestOptions::with_ttl(key, run.terms, ttl.value, program_name, settings)?;
+        let request = RequestOptions::with_ttl(key, run.terms, &ttl, program_name, settings)?;
         Ok(Self {
             request,
             also,
@@ -157,7 +157,7 @@ impl RunOptions {
             max_reentry: run.max_reentry.unwrap_or(16),
             policy: Policy {
                 stop_when_lost: run.on_lost.unwrap_or_default() == OnLost::Stop,
-                kill_after,
+                kill_after: kill_after.value,
                 max_run: flag("--max-run", run.max_run.as_deref(), positive)?.map(|max_run| max_run.value),
                 awaited,
             },

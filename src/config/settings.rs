@@ -12,10 +12,19 @@ use super::store::{self, Overrides};
 use super::{duration, time_zone, variables};
 use crate::cli::args::{self, LogFormat};
 use crate::exit::ExitError;
+use crate::holder::SHORT_TTL;
 use crate::output::{Format, Verbosity};
 use crate::store::StoreUrl;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const KILL_AFTER: Duration = Duration::from_secs(5);
+
+/// The default ttl without `--kill-after`. A holder then survives an outage of 150 s, which covers a reboot of its store.
+const UNTIL_STOP: Duration = Duration::from_secs(175);
+
+/// The same for a quorum. It survives a failed node anyway, and a restarted node does not vote for a whole ttl.
+const UNTIL_STOP_ON_QUORUM: Duration = Duration::from_secs(25);
 
 /// The resolved settings.
 #[derive(Clone)]
@@ -193,40 +202,63 @@ impl Settings {
         Ok(())
     }
 
-    /// Returns the ttl. `arg` is the value of `--ttl`.
+    /// Returns the times of a lease, with these values of `--ttl` and `--kill-after`.
     ///
     /// # Errors
-    /// An [`ExitError`] with code 64 if `arg` is invalid.
-    pub(crate) fn ttl(&self, arg: Option<&str>) -> Result<Setting<Duration>, ExitError> {
-        let setting = flag("--ttl", arg, duration::parse_ttl)?.or_else(|| self.ttl.clone());
-        Ok(setting.unwrap_or_else(|| Setting::default(Duration::from_secs(30))))
-    }
-
-    /// Returns the time between SIGTERM and SIGKILL for a lease of `ttl`. `arg` is the value of `--kill-after`.
-    ///
-    /// # Errors
-    /// An [`ExitError`] with code 64, or with 78 if both values come from the config file or a default.
-    pub(crate) fn kill_after(
-        &self,
-        arg: Option<&str>,
-        ttl: &Setting<Duration>,
-    ) -> Result<Setting<Duration>, ExitError> {
-        let setting = flag("--kill-after", arg, duration::positive)?.or_else(|| self.kill_after.clone());
-        let setting = setting.unwrap_or_else(|| Setting::default((ttl.value / 3).min(Duration::from_secs(5))));
+    /// An [`ExitError`] with code 64, or with 78 if the values that do not fit each other come from the config file.
+    pub(crate) fn lease_times(&self, ttl: Option<&str>, kill_after: Option<&str>) -> Result<LeaseTimes, ExitError> {
+        let ttl = self.chosen_ttl(ttl)?;
+        let kill_after = flag("--kill-after", kill_after, duration::positive)?.or_else(|| self.kill_after.clone());
+        let Some(ttl) = ttl else {
+            let kill_after = kill_after.unwrap_or_else(|| Setting::default(KILL_AFTER));
+            return Ok(LeaseTimes { ttl: self.default_ttl(kill_after.value), kill_after });
+        };
+        let kill_after = kill_after.unwrap_or_else(|| Setting::default((ttl.value / 3).min(KILL_AFTER)));
         // The rest of the ttl must fit three heartbeats.
-        if setting.value <= ttl.value * 2 / 3 {
-            return Ok(setting);
+        if kill_after.value <= ttl.value * 2 / 3 {
+            return Ok(LeaseTimes { ttl, kill_after });
         }
         let describe =
             |setting: &Setting<Duration>| format!("{} ({})", humantime::format_duration(setting.value), setting.from);
         let message = format!(
             "the kill-after of {} must be at most two thirds of the ttl of {}",
-            describe(&setting),
-            describe(ttl)
+            describe(&kill_after),
+            describe(&ttl)
         );
-        let is_from_flag = [&setting.from, &ttl.from].iter().any(|from| matches!(from, Origin::Flag(_)));
+        let is_from_flag = [&kill_after.from, &ttl.from].iter().any(|from| matches!(from, Origin::Flag(_)));
         Err(if is_from_flag { ExitError::usage(message) } else { config(message) })
     }
+
+    /// Returns the ttl of a lease without a command to stop. `arg` is the value of `--ttl`.
+    ///
+    /// # Errors
+    /// An [`ExitError`] with code 64 if `arg` is invalid.
+    pub(crate) fn ttl(&self, arg: Option<&str>) -> Result<Setting<Duration>, ExitError> {
+        let kill_after = self.kill_after.as_ref().map_or(KILL_AFTER, |setting| setting.value);
+        Ok(self.chosen_ttl(arg)?.unwrap_or_else(|| self.default_ttl(kill_after)))
+    }
+
+    fn chosen_ttl(&self, arg: Option<&str>) -> Result<Option<Setting<Duration>>, ExitError> {
+        Ok(flag("--ttl", arg, duration::parse_ttl)?.or_else(|| self.ttl.clone()))
+    }
+
+    fn default_ttl(&self, kill_after: Duration) -> Setting<Duration> {
+        let until_stop = if self.store.value.is_quorum() { UNTIL_STOP_ON_QUORUM } else { UNTIL_STOP };
+        Setting::default(until_stop.saturating_add(kill_after))
+    }
+}
+
+/// The length of a lease, and the time that a command has to end.
+pub(crate) struct LeaseTimes {
+    pub(crate) ttl: Setting<Duration>,
+    pub(crate) kill_after: Setting<Duration>,
+}
+
+/// Returns the ttl from which the time limits of a release follow.
+///
+/// The default ttl is long so that commands survive outages. That is no reason to keep the caller of dlock waiting.
+pub(crate) fn ttl_for_release(ttl: &Setting<Duration>) -> Duration {
+    if ttl.from == Origin::Default { SHORT_TTL } else { ttl.value }
 }
 
 /// Omits the variables for the command, because one of them may hold a password.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use std::{io, mem, thread};
 
-use super::renewals::{Loss, Renewals};
+use super::renewals::{Loss, Renewals, heartbeat_interval};
 use super::retry::backoff;
 use crate::codes::{log_info, log_warn};
 use crate::events::event::Event;
@@ -59,8 +59,6 @@ pub(super) struct Heartbeat {
     /// The end of the lease, if it has to be renewed.
     pub(super) deadline: Option<Deadline>,
     pub(super) held_since: BootInstant,
-    /// The time between two renewals.
-    pub(super) interval: Duration,
     pub(super) kill_after: Duration,
     pub(super) state: Arc<LeaseState>,
     pub(super) events: EventSender,
@@ -92,7 +90,8 @@ impl Heartbeat {
     /// Returns when the thread has something to do for the first time.
     pub(super) fn begins_at(&self) -> BootInstant {
         let watch = self.held_since.after(WATCH_DELAY);
-        self.deadline.map_or(watch, |deadline| deadline.moment().before(self.ttl).after(self.interval).min(watch))
+        let interval = heartbeat_interval(self.ttl, self.kill_after);
+        self.deadline.map_or(watch, |deadline| deadline.asked(self.ttl).after(interval).min(watch))
     }
 
     /// Starts the thread.
@@ -165,7 +164,7 @@ impl Heartbeat {
 
     /// Renews the lease until it is lost or its release begins.
     fn renew(&self, deadline: Deadline) {
-        let mut renewals = Renewals::new(self.ttl, self.interval, self.kill_after, deadline, self.held_since);
+        let mut renewals = Renewals::new(self.ttl, self.kill_after, deadline, self.held_since);
         let mut refusals = WatchRefusals::default();
         loop {
             self.sleep(renewals.due(), renewals.latency(), &mut refusals);

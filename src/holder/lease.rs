@@ -30,6 +30,8 @@ pub struct Lease {
     /// Identifies the lease in events.
     pub(super) number: LeaseNumber,
     pub(super) ttl: Duration,
+    /// The ttl from which the time limits of other requests than renewals follow.
+    pub(super) request_ttl: Duration,
     pub(super) grant: Grant,
     pub(super) slot: Option<u32>,
     pub(super) deadline: Option<Deadline>,
@@ -109,16 +111,16 @@ impl Lease {
 
     /// Starts a thread that keeps the lease and reports its loss or revocation to `events`.
     ///
-    /// If the store expires leases by time, the thread renews the lease every `interval`. A lease that cannot be
-    /// renewed counts as lost `kill_after` before its deadline.
+    /// If the store expires leases by time, the thread renews the lease. A lease that cannot be renewed
+    /// counts as lost `kill_after` before its deadline.
     ///
     /// # Errors
     /// If the thread cannot be started.
-    pub fn keep(&self, interval: Duration, kill_after: Duration, events: EventSender) -> io::Result<()> {
-        self.heartbeat(interval, kill_after, events).start()
+    pub fn keep(&self, kill_after: Duration, events: EventSender) -> io::Result<()> {
+        self.heartbeat(kill_after, events).start()
     }
 
-    pub(super) fn heartbeat(&self, interval: Duration, kill_after: Duration, events: EventSender) -> Arc<Heartbeat> {
+    pub(super) fn heartbeat(&self, kill_after: Duration, events: EventSender) -> Arc<Heartbeat> {
         Arc::new(Heartbeat {
             store: Arc::clone(&self.store),
             key: self.key.clone(),
@@ -128,7 +130,6 @@ impl Lease {
             ttl: self.ttl,
             deadline: self.deadline,
             held_since: BootInstant::now(),
-            interval,
             kill_after,
             state: Arc::clone(&self.state),
             events,
@@ -165,20 +166,20 @@ impl Lease {
         let began = BootInstant::now();
         let haste = self.haste(ending, has_failed);
         if matches!(haste, Haste::None | Haste::Stopped) {
-            self.renew_for_owner(haste.ttl(self.ttl));
+            self.renew_for_owner(haste.ttl(self.request_ttl));
         }
         self.state.is_ending.store(true, Ordering::Relaxed);
         let pauses_seen = !self.grant.may_be_paused;
         let ending = ending.map(|ending| CommandExit { pauses_seen, ..ending.clone() });
         let limits = if ending.as_ref().is_some_and(CommandExit::must_be_recorded) {
-            self.await_renewal(RequestLimits::of_success(self.ttl, self.time_left()));
-            RequestLimits::of_success(self.ttl, self.time_left())
+            self.await_renewal(RequestLimits::of_success(self.request_ttl, self.time_left()));
+            RequestLimits::of_success(self.request_ttl, self.time_left())
         } else {
-            let whole_time = RequestLimits::of_release(self.ttl, haste, Duration::ZERO);
+            let whole_time = RequestLimits::of_release(self.request_ttl, haste, Duration::ZERO);
             if haste == Haste::None && self.await_renewal(whole_time) {
                 whole_time
             } else {
-                RequestLimits::of_release(self.ttl, haste, BootInstant::now().since(began))
+                RequestLimits::of_release(self.request_ttl, haste, BootInstant::now().since(began))
             }
         };
         release_until(&self.store, &self.key, self.level, ending.as_ref(), limits)
@@ -243,6 +244,7 @@ impl Lease {
             level: id,
             number: LeaseNumber::unique(),
             ttl,
+            request_ttl: ttl,
             grant: Grant { fence: holder.fence, depth: 1, waited: Duration::ZERO, may_be_paused: true },
             slot: holder.slot,
             deadline: Some(Deadline::of_lease(sent, ttl)),

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use super::heartbeat::Heartbeat;
 use super::lease::Lease;
 use crate::events::event::Event;
 use crate::events::event_loop::{EventLoop, EventSender};
@@ -16,11 +15,6 @@ use crate::events::joint_deadline::{JointDeadline, LeaseNumber};
 use crate::model::{CommandExit, Key, LevelState, Released};
 use crate::os::signal;
 use crate::store::{Store, StoreError};
-
-/// The minimum time before the deadline of a lease at which dlock gives it up if it cannot be renewed.
-///
-/// dlock must stop the command before the guardian does: only dlock knows the reason.
-const MIN_MARGIN: Duration = Duration::from_millis(100);
 
 /// Leases of one store that are only useful together.
 pub struct LeaseSet {
@@ -84,7 +78,7 @@ impl LeaseSet {
     /// If a thread cannot be started.
     pub fn keep(&mut self, kill_after: Duration, events: &EventLoop) -> io::Result<()> {
         for lease in &self.leases[self.kept..] {
-            heartbeat(lease, kill_after, events).start()?;
+            lease.heartbeat(kill_after, events.sender()).start()?;
             self.kept += 1;
         }
         Ok(())
@@ -95,7 +89,7 @@ impl LeaseSet {
     /// Most commands are shorter than that.
     pub(crate) fn keep_later(&mut self, kill_after: Duration, events: &mut EventLoop) {
         for lease in &self.leases[self.kept..] {
-            let heartbeat = heartbeat(lease, kill_after, events);
+            let heartbeat = lease.heartbeat(kill_after, events.sender());
             events.postpone(heartbeat.begins_at(), move || heartbeat.start_or_retry());
         }
         self.kept = self.leases.len();
@@ -181,12 +175,6 @@ impl LeaseSet {
         }
         *self = Self::new(Arc::clone(&self.store));
     }
-}
-
-fn heartbeat(lease: &Lease, kill_after: Duration, events: &EventLoop) -> Arc<Heartbeat> {
-    // The ttl without the time to stop the command must fit three heartbeats.
-    let interval = lease.ttl.saturating_sub(kill_after) / 3;
-    lease.heartbeat(interval, kill_after.max(MIN_MARGIN.min(lease.ttl / 10)), events.sender())
 }
 
 impl Index<&Key> for LeaseSet {

@@ -8,14 +8,20 @@ pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time for a release, for example after that of another lease has failed.
 const LAST_TRY: Duration = Duration::from_millis(700);
 
-/// The ttl that counts at most after a request to end. Docker kills a container 10 s after that request.
-const STOPPED_TTL: Duration = Duration::from_secs(30);
+/// The ttl that counts for a release if the user has chosen none, and at most after a request to end. Docker kills a container
+/// 10 s after that request.
+pub(crate) const SHORT_TTL: Duration = Duration::from_secs(30);
 
 /// The ttl that counts at least for a release. On a busy host, a shorter one would open needless connections.
 const MIN_TTL: Duration = Duration::from_secs(3);
 
 /// The time without an answer after which a dead connection is more likely than a slow store, however long the lease is.
-const LONGEST_SILENCE: Duration = Duration::from_secs(15);
+///
+/// Together with a heartbeat and a login, it has to fit into the grace of a Redis that has lost its data.
+const LONGEST_SILENCE: Duration = Duration::from_secs(10);
+
+/// The time between the short hedges of a success. The retry of its job waits only for a heartbeat.
+const SUCCESS_HEDGE: Duration = Duration::from_secs(7);
 
 /// The time limits of one request. They count from its first try.
 #[derive(Clone, Copy, Debug)]
@@ -71,11 +77,11 @@ impl RequestLimits {
         }
     }
 
-    /// Returns how long a store may take for each renewal of a lease that is renewed at this `interval`.
+    /// Returns how long a store may take for each renewal of a lease.
     ///
-    /// With a `--kill-after` of up to half of `ttl`, that is a fifth of `ttl`.
-    pub(crate) fn slowest_renewal(ttl: Duration, interval: Duration) -> Duration {
-        (ttl / 5).min(interval / 5 * 6)
+    /// With a `kill_after` of up to half of `ttl`, that is a fifth of `ttl`.
+    pub(crate) fn slowest_renewal(ttl: Duration, kill_after: Duration) -> Duration {
+        (ttl / 5).min(ttl.saturating_sub(kill_after) / 5 * 2)
     }
 
     /// Returns the limits of a renewal, which ends only when the command has to stop.
@@ -84,7 +90,7 @@ impl RequestLimits {
     pub(super) fn of_renewal(ttl: Duration, latency: Duration, usual_latency: Duration) -> Self {
         let latency = latency * 9 / 8;
         // The hedges of a shorter lease follow each other closely enough.
-        let short_hedge = (ttl > LONGEST_SILENCE * 2).then_some(LONGEST_SILENCE.max(usual_latency * 9 / 8));
+        let short_hedge = (ttl > SHORT_TTL).then_some(LONGEST_SILENCE.max(usual_latency * 9 / 8));
         // Soon after the end, the guardian would stop the command, and blame dlock.
         let grace = Duration::ZERO;
         Self { latency, short_hedge, grace, is_urgent: false, ..Self::uniform(ttl, Duration::MAX) }
@@ -94,7 +100,8 @@ impl RequestLimits {
     ///
     /// It is tried for a whole ttl. A renewal without an answer, or a restart of etcd, may have extended the lease.
     pub(super) fn of_success(ttl: Duration, left: Option<Duration>) -> Self {
-        let whole_ttl = Self::uniform(ttl.max(MIN_TTL), ttl.max(RELEASE_TIMEOUT));
+        let short_hedge = (ttl > SHORT_TTL).then_some(SUCCESS_HEDGE);
+        let whole_ttl = Self { short_hedge, ..Self::uniform(ttl.max(MIN_TTL), ttl.max(RELEASE_TIMEOUT)) };
         match left {
             Some(left) => Self { earliest_end: left.max(RELEASE_TIMEOUT), ..whole_ttl },
             // Only a directory has such leases, and it gets no new credentials.
@@ -147,7 +154,7 @@ pub(super) enum Haste {
 impl Haste {
     /// Returns the ttl that counts for the last requests of a lease with this `ttl`.
     pub(super) fn ttl(self, ttl: Duration) -> Duration {
-        if self == Self::Stopped { ttl.clamp(MIN_TTL, STOPPED_TTL) } else { ttl.max(MIN_TTL) }
+        if self == Self::Stopped { ttl.clamp(MIN_TTL, SHORT_TTL) } else { ttl.max(MIN_TTL) }
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn release_until(
             answers.add_repetition(again.answer, &**store);
         }
     }
-    answers.conclude(&**store, key, level, ending)
+    answers.conclude(ending)
 }
 
 /// What the tries of a release have found out.
@@ -52,30 +52,14 @@ impl Answers {
         *self = Self { last: again, earlier: Some(StoreError::new(ErrorKind::Unreachable, why)) };
     }
 
-    /// Returns the result of the release. A success counts as recorded only if the store shows it.
-    fn conclude(
-        self,
-        store: &dyn Store,
-        key: &Key,
-        level: LevelId,
-        ending: Option<&CommandExit>,
-    ) -> Result<Released, StoreError> {
+    /// Returns the result of the release. A store recognises a repeated success, so only its answer shows that one is recorded.
+    fn conclude(self, ending: Option<&CommandExit>) -> Result<Released, StoreError> {
         let (Released::NotYours, Some(outage)) = (self.last, self.earlier) else { return Ok(self.last) };
-        let must_be_recorded = ending.is_some_and(CommandExit::must_be_recorded);
         // An earlier try may have released the level.
-        if outage.maybe_done && (!must_be_recorded || is_in_history(store, key, level)) {
+        if outage.maybe_done && !ending.is_some_and(CommandExit::must_be_recorded) {
             return Ok(Released::Freed);
         }
         // The lease existed when the store became unreachable, and has ended since.
         if ending.is_some() { Err(outage) } else { Ok(Released::NotYours) }
     }
-}
-
-/// Returns whether the history of a key shows the success of a lease.
-///
-/// The store recognises a repeated success only until another run of the key succeeds.
-fn is_in_history(store: &dyn Store, key: &Key, lease: LevelId) -> bool {
-    // After an error, the caller reports that the success may be lost.
-    let Ok(Some(record)) = store.inspect(key) else { return false };
-    record.events.iter().any(|event| event.is_success() && event.lease == lease.short())
 }

@@ -13,6 +13,28 @@ use crate::model::{Key, LevelId, Renewed};
 use crate::os::clock::{self, BootInstant, Deadline, jitter};
 use crate::store::{Cx, Renewal, Store, StoreError};
 
+/// The longest time between two renewals on a store that answers at once.
+///
+/// So a long lease is nearly whole when an outage begins, and its holder soon notices that the store has lost it.
+const MAX_INTERVAL: Duration = Duration::from_secs(8);
+
+/// The minimum time before the deadline of a lease at which dlock gives it up if it cannot be renewed.
+///
+/// dlock must stop the command before the guardian does: only dlock knows the reason.
+const MIN_MARGIN: Duration = Duration::from_millis(100);
+
+/// Returns the time between two renewals. A command needs `kill_after` to end.
+pub(crate) fn heartbeat_interval(ttl: Duration, kill_after: Duration) -> Duration {
+    longest_interval(ttl, kill_after).min(MAX_INTERVAL)
+}
+
+/// Returns the interval at which three renewals fit before the stop of the command, on clocks that differ in speed.
+fn longest_interval(ttl: Duration, kill_after: Duration) -> Duration {
+    let third = ttl.saturating_sub(kill_after) / 3;
+    // With a `--kill-after` of hours, the margin for the clocks exceeds that third.
+    third.saturating_sub(ttl.saturating_sub(clock::least_elsewhere(ttl)).min(third / 10))
+}
+
 /// Why a lease was not renewed.
 #[derive(Debug)]
 pub(crate) enum Loss {
@@ -26,8 +48,6 @@ pub(crate) enum Loss {
 /// The renewals of one level.
 pub(crate) struct Renewals {
     ttl: Duration,
-    /// The time between two renewals.
-    interval: Duration,
     /// The time that a command has to end.
     kill_after: Duration,
     deadline: Deadline,
@@ -43,17 +63,10 @@ pub(crate) struct Renewals {
 
 impl Renewals {
     /// Plans the renewals of a level whose grant has arrived at the time `granted`.
-    pub(crate) fn new(
-        ttl: Duration,
-        interval: Duration,
-        kill_after: Duration,
-        deadline: Deadline,
-        granted: BootInstant,
-    ) -> Self {
-        let took = granted.since(deadline.moment().before(ttl));
+    pub(crate) fn new(ttl: Duration, kill_after: Duration, deadline: Deadline, granted: BootInstant) -> Self {
+        let took = granted.since(deadline.asked(ttl));
         Self {
             ttl,
-            interval,
             kill_after,
             deadline,
             durations: [Duration::ZERO, took],
@@ -61,10 +74,6 @@ impl Renewals {
             usual_latency: Duration::ZERO,
             is_behind: false,
         }
-    }
-
-    fn last_renewal(&self) -> BootInstant {
-        self.deadline.moment().before(self.ttl)
     }
 
     /// Returns how long the store took for the last request.
@@ -77,16 +86,18 @@ impl Renewals {
     /// It is later on a slow store. So many holders ask an overloaded store less often, and those that began together spread
     /// out. The delay leaves at least half of the time for tries, and more than the store took.
     pub(crate) fn due(&self) -> BootInstant {
+        let (last, interval) = (self.deadline.asked(self.ttl), heartbeat_interval(self.ttl, self.kill_after));
         if self.is_behind {
             // After a hedge, that is usually at once. The pause keeps a holder without answers from flooding the record.
-            return self.last_renewal().after(self.interval / 2);
+            return last.after(interval / 2);
         }
         let [before, latest] = self.durations;
         // One slow answer is no sign of an overload. But the next answer may be as slow, so it needs that time.
         let shorter = before.min(latest);
-        let spare = (self.interval * 2).saturating_sub(before.max(latest).saturating_mul(3) / 2);
-        let relief = shorter.saturating_add(jitter(shorter)).min(self.interval / 2).min(spare);
-        self.last_renewal().after(self.interval + relief)
+        let longest = longest_interval(self.ttl, self.kill_after);
+        let spare = (longest * 2).saturating_sub(before.max(latest).saturating_mul(3) / 2);
+        let relieved = interval.saturating_add(shorter).saturating_add(jitter(shorter));
+        last.after(relieved.min(longest + spare.min(longest / 2)))
     }
 
     /// Renews the level. Returns its new deadline, or the loss at the time when the command must be stopped.
@@ -100,7 +111,7 @@ impl Renewals {
         is_ending: &AtomicBool,
     ) -> Result<Deadline, Loss> {
         let began = BootInstant::now();
-        let stop_at = self.deadline.moment().before(self.kill_after);
+        let stop_at = self.deadline.moment().before(self.kill_after.max(MIN_MARGIN.min(self.ttl / 10)));
         let is_ending = || is_ending.load(Ordering::Relaxed);
         if is_ending() {
             return Err(Loss::Released);
@@ -137,7 +148,7 @@ impl Renewals {
 
     /// Returns why the lease counts as lost.
     fn explain(&self, error: &StoreError) -> String {
-        let silent = BootInstant::now().since(self.last_renewal());
+        let silent = BootInstant::now().since(self.deadline.moment().before(self.ttl));
         // Milliseconds matter only for short times.
         let millis = if silent < Duration::from_secs(10) { silent.subsec_millis() } else { 0 };
         let silent = humantime::format_duration(Duration::new(silent.as_secs(), millis * 1_000_000));

@@ -41,6 +41,8 @@ pub(crate) struct Alarm {
     pub(crate) reason: Reason,
     /// The last failed attempt since the job was due.
     pub(crate) failure: Option<Fence>,
+    /// Whether that attempt has expired, so that its success may still arrive.
+    pub(crate) is_expired: bool,
     /// Whether the job has had no attempt since it was due.
     pub(crate) is_unstarted: bool,
     /// Whether nothing has happened since the `previous` alarm.
@@ -84,7 +86,17 @@ impl Circumstances<'_> {
         }
         let (time, reason) = reason(job, due);
         let is_unstarted = job.is_unstarted();
-        Some(Alarm { time, due, reason, failure, is_unstarted, is_reminder: !has_news, previous: self.sent })
+        let is_expired = job.may_have_succeeded();
+        Some(Alarm {
+            time,
+            due,
+            reason,
+            failure,
+            is_expired,
+            is_unstarted,
+            is_reminder: !has_news,
+            previous: self.sent,
+        })
     }
 
     /// Returns whether an attempt is about to start, or runs within its grace or its `--max-run`.

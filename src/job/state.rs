@@ -169,6 +169,14 @@ impl<'a> JobState<'a> {
         (self.due()?.since(end.at) <= MAX_AHEAD).then_some(end)
     }
 
+    /// Returns whether the last run has expired, and the job is still due. Its host may yet record a success.
+    pub(crate) fn may_have_succeeded(self) -> bool {
+        if self.schedule().is_some() {
+            return self.due_failure().is_some_and(|end| end.kind == EventKind::Expired);
+        }
+        self.last_run().is_some_and(|end| end.kind == EventKind::Expired)
+    }
+
     /// Returns the last attempt of a scheduled run.
     pub(crate) fn last_attempt(self) -> Option<Attempt<'a>> {
         if let Some(holder) = self.running_attempt() {

@@ -68,7 +68,7 @@ impl Keeper {
     /// `ttl` is the argument of `--ttl`. This must happen before dlock starts a thread or opens a store.
     pub(crate) fn fork(pid: i32, ttl: Option<&str>, settings: &Settings) -> Result<Forked<Self>, ExitError> {
         let process = find_process(Pid::from_raw(pid))?;
-        let kill_after = settings.kill_after(None, &settings.ttl(ttl)?)?.value;
+        let kill_after = settings.lease_times(ttl, None)?.kill_after.value;
         let policy = Policy { stop_when_lost: true, kill_after, max_run: None, awaited: Awaited::Command };
         let forked = BackgroundProcess::fork(KEEPER_NAME);
         Ok(match forked.map_err(|error| ExitError::os("cannot start the keeper", &error))? {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::fields::{Unknown, is_present, or_missing, sorted};
-use super::{Fence, Occurrence, OwnerInfo, Timestamp};
+use super::{Fence, LeaseId, Occurrence, OwnerInfo, Timestamp};
 
 /// The maximum number of events in a record, besides a grant that is the last one.
 pub const MAX_EVENTS: usize = 32;
@@ -160,6 +160,34 @@ impl Event {
     /// Returns whether both events report the same change, even if it was noticed at different times.
     pub(crate) fn tells_the_same_as(&self, other: &Self) -> bool {
         (&self.kind, &self.lease, self.fence) == (&other.kind, &other.lease, other.fence)
+    }
+
+    /// Returns the release of a lease that was held for this `duration`. Its time is still missing.
+    pub(crate) fn of_release(
+        lease: LeaseId,
+        fence: Fence,
+        info: &OwnerInfo,
+        duration: Duration,
+        ending: CommandExit,
+    ) -> Self {
+        Self {
+            at: Timestamp::default(),
+            kind: EventKind::Released,
+            lease: lease.short(),
+            fence,
+            info: info.without_process(),
+            micros: u64::try_from(duration.as_micros()).unwrap_or(u64::MAX),
+            ending: Some(ending),
+            by: None,
+            withdrawn: false,
+            secondary: false,
+            unknown: Unknown::new(),
+        }
+    }
+
+    /// Returns whether this is the end of a lease without a result, and the `other` event has its success.
+    pub(super) fn is_amended_by(&self, other: &Self) -> bool {
+        matches!(self.kind, EventKind::Expired | EventKind::Evicted) && self.fence == other.fence && other.is_success()
     }
 
     /// Returns whether the job of the key has succeeded, and held the key until its end.

@@ -2,8 +2,8 @@
 
 use super::fields::Unknown;
 use super::{
-    Clock, Dismissal, Dismissed, JobNote, LevelState, MAX_AHEAD, MAX_INTERVENTIONS, Mark, MarkName, OwnerInfo, Record,
-    Schedule, Timestamp,
+    Clock, Dismissal, Dismissed, Event, JobNote, LevelState, MAX_AHEAD, MAX_INTERVENTIONS, Mark, MarkName, OwnerInfo,
+    Record, Schedule, Timestamp,
 };
 
 /// The maximum number of marks in a record. Most are for warnings, and for the turns of failed hosts.
@@ -23,6 +23,9 @@ impl Record {
             }
             JobNote::Mark(mark) => self.raise(mark),
             JobNote::Dismiss(dismissed) => self.dismiss(clock.now(), dismissed),
+            JobNote::Success { release, ago } => {
+                self.note_late_success(Event { at: clock.now().before(*ago), ..(**release).clone() })
+            }
         };
         if has_effect {
             // A repeated start is written again, too: it only counts after a write that the store has confirmed.

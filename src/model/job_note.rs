@@ -3,11 +3,12 @@
 //! These are kept apart from the [`Schedule`](super::Schedule), which any run replaces as a whole.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::fields::Unknown;
-use super::{Fence, Forgotten, LevelId, Neighbours, OwnerInfo, Periods, Timestamp};
+use super::{Event, Fence, Forgotten, LevelId, Neighbours, OwnerInfo, Periods, Timestamp};
 
 /// The starts of a job's command. Only the holder of the key changes them, before its command starts.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,6 +65,13 @@ pub enum JobNote {
     Mark(Mark),
     /// Replaces the dismissals, unless the stored ones reach further.
     Dismiss(Dismissed),
+    /// Records the success of a job whose lease has ended without it. Later leases and their results stay as they are.
+    Success {
+        /// The release of the lease, without its time.
+        release: Box<Event>,
+        /// How long ago the command has ended.
+        ago: Duration,
+    },
 }
 
 /// The times of a job that users have given up.

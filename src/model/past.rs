@@ -31,12 +31,19 @@ impl Record {
     pub(crate) fn known_events(&self) -> Vec<&Event> {
         let is_extra = |extra: &&Event| !self.events.iter().any(|event| event.tells_the_same_as(extra));
         let withdrawn: Vec<&Event> = self.events.iter().filter(|event| event.withdrawn).collect();
-        let has_counted =
-            |event: &&Event| withdrawn.iter().all(|other| (&other.lease, other.fence) != (&event.lease, event.fence));
+        let has_counted = |event: &&Event| {
+            withdrawn.iter().all(|other| (&other.lease, other.fence) != (&event.lease, event.fence))
+                && !self.is_amended(event)
+        };
         let mut known: Vec<&Event> =
             self.interventions.iter().filter(is_extra).chain(self.events.iter().filter(has_counted)).collect();
         known.sort_by_key(|event| event.at);
         known
+    }
+
+    /// Returns whether an event is the expiry of a lease whose success has arrived later.
+    fn is_amended(&self, event: &Event) -> bool {
+        event.kind == EventKind::Expired && self.events.iter().any(|other| event.is_amended_by(other))
     }
 
     /// Returns the events since the state `before`, without those that are older than `since`.
@@ -88,7 +95,7 @@ impl Record {
         let is_end =
             |event: &&Event| event.lease == short && matches!(event.kind, EventKind::Released | EventKind::Expired);
         let kept = [self.attempt.as_deref(), self.success.as_deref()].into_iter().flatten();
-        self.events.iter().chain(kept).find(is_end)?.ending.as_ref()
+        self.events.iter().chain(kept).filter(is_end).find_map(|end| end.ending.as_ref())
     }
 
     /// Notes how a level of the holder at `index` has ended. Returns the event for the end of its lease.
@@ -120,6 +127,33 @@ impl Record {
             self.secondary_success = Some(now);
         }
         event
+    }
+
+    /// Records the `release` of a job that has succeeded, after its lease has expired or was lost. Returns whether it counts.
+    pub(super) fn note_late_success(&mut self, release: Event) -> bool {
+        if self.has_forgotten(release.fence) {
+            return false;
+        }
+        let mut is_news = self.tally.as_deref_mut().is_some_and(|tally| tally.amend(&release));
+        let mut replace_earlier = |kept: &mut Option<Box<Event>>| {
+            // The end of this very lease may be its expiry.
+            if kept.as_ref().is_none_or(|end| end.fence < release.fence || end.is_amended_by(&release)) {
+                *kept = Some(Box::new(release.clone()));
+                is_news = true;
+            }
+        };
+        replace_earlier(&mut self.success);
+        if release.occurrence().is_some() {
+            replace_earlier(&mut self.scheduled_success);
+        }
+        if release.ends_attempt() {
+            replace_earlier(&mut self.attempt);
+        }
+        // Some stores can only add events. So the expiry stays, and readers leave it out.
+        if is_news {
+            self.events.push(release, MAX_EVENTS);
+        }
+        true
     }
 
     /// Returns whether a release repeats one that has recorded a success for `--once-per`.
@@ -187,7 +221,10 @@ impl Record {
         let mut counts = Counts::default();
         for (index, end) in self.events.iter().enumerate().filter(|(_, end)| span.contains(&end.at)) {
             // An unlock of a key that is cooling ends no run.
-            if !self.events.range(..index).any(|earlier| earlier.fence == end.fence && earlier.result().is_some()) {
+            let has_ended = |earlier: &Event| {
+                earlier.fence == end.fence && earlier.result().is_some() && !earlier.is_amended_by(end)
+            };
+            if !self.events.range(..index).any(has_ended) && !self.is_amended(end) {
                 counts.add(end);
             }
         }

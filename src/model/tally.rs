@@ -4,6 +4,7 @@
 //! the leases that had ended at its last change, and a difference to the record's own number marks a time as partly known.
 
 use std::ops::Range;
+use std::time::Duration;
 use std::{fmt, iter};
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,8 @@ pub(super) const UNKNOWN: &str = "?";
 
 /// The number of failures that are kept.
 pub(super) const MAX_FAILURES: usize = 3;
+
+const DAY: Duration = Duration::from_hours(24);
 
 /// The length of a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,6 +267,25 @@ impl Tally {
             let counts = Counts { is_partial: true, ..self.counts(period) };
             self.periods.set(period, &counts.to_string(), UNKNOWN);
         }
+    }
+
+    /// Counts a `success` in place of the loss of its lease. Returns `false` if that loss is not among the last failures.
+    ///
+    /// The number of all failures stays, because it is a counter of Prometheus.
+    pub(super) fn amend(&mut self, success: &Event) -> bool {
+        let Some(index) = self.failures.iter().position(|failure| failure.to_event().is_amended_by(success)) else {
+            return false;
+        };
+        let loss = self.failures.remove(index);
+        for period in Unit::ALL.map(|unit| unit.period_at(loss.at)) {
+            let counts = self.counts(period);
+            if counts.lost > 0 {
+                self.periods.set(period, &Counts { lost: counts.lost - 1, ..counts }.to_string(), "");
+            }
+        }
+        // A time before the first period of a row would count as the sign of a wrong clock.
+        self.add(&Event { at: success.at.max(self.periods.newest(Unit::Hour).start().before(DAY)), ..success.clone() });
+        true
     }
 
     pub(super) fn add(&mut self, end: &Event) {

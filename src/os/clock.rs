@@ -125,7 +125,12 @@ impl Deadline {
     /// The TTL cannot be counted from the reply, because the reply may have been on its way for any part of it.
     #[must_use]
     pub fn of_lease(asked: BootInstant, ttl: Duration) -> Self {
-        Self(asked.after(ttl.saturating_sub(ttl / DRIFT).saturating_sub(Self::GRAIN)))
+        Self(asked.after(least_elsewhere(ttl).saturating_sub(Self::GRAIN)))
+    }
+
+    /// Returns the time from which the `ttl` of this deadline counts.
+    pub(crate) fn asked(self, ttl: Duration) -> BootInstant {
+        self.0.before(least_elsewhere(ttl).saturating_sub(Self::GRAIN))
     }
 
     /// Returns the deadline as a point in time.

@@ -19,6 +19,9 @@ pub const GUARDIAN_NAME: &std::ffi::CStr = c"lock-guardian";
 /// The name of the process that holds the lease of `dlock acquire --while`.
 pub(crate) const KEEPER_NAME: &std::ffi::CStr = c"lock-keeper";
 
+/// The name of the process that stays behind to release the keys of a run.
+pub(crate) const RELEASER_NAME: &std::ffi::CStr = c"lock-release";
+
 /// The id of a process, when it was started, its pid namespace, and a part of the boot id of its machine.
 ///
 /// Its text has these numbers in this order, separated by dots.

@@ -38,6 +38,7 @@ impl Run<'_> {
             if signals.asks_for_end() { forced_exit::arm() } else { forced_exit::arm_for_second() }
         }
         let exit_for = |key: &Key| if *key == plan.request.key { main_exit.clone() } else { further_exit.clone() };
+        self.supervision.set_exits(&exit_for);
         let lost = acquire::release_all(self.leases, &exit_for, outcome.verdict.is_some());
         match fault {
             Some(code) => code.into(),

@@ -17,8 +17,8 @@ use crate::config::{RequestOptions, RunOptions};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT, host_time};
 use crate::job::{
-    Cause, Check, Clocks, EmptiedFile, Finding, Line, Memory, OnBusy, Replacement, Rule, Stage, Start, Verdict, Writes,
-    programs,
+    Cause, Check, Clocks, EmptiedFile, Finding, JobState, Line, Memory, OnBusy, Replacement, Rule, Stage, Start,
+    Verdict, Writes, programs,
 };
 use crate::model::{CommandExit, HostTime, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
 use crate::store::{Cx, Edit, Inspected, Store, StoreError};
@@ -46,6 +46,8 @@ pub(super) struct Job {
     done_code: Option<u8>,
     /// Whether a check has been carried out.
     pub(super) is_checked: bool,
+    /// Whether the last check has found that the run would repeat one that has expired.
+    pub(super) follows_expiry: bool,
     memory: Memory,
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
@@ -94,6 +96,7 @@ impl Job {
             line,
             done_code,
             is_checked: false,
+            follows_expiry: false,
             memory: Memory::default(),
             occurrence: None,
             replacement,
@@ -156,6 +159,11 @@ impl Job {
         let record = &record.unwrap_or_else(|| Record::new(self.key.clone()));
         let check = Check { line: &self.line, record, clocks, stage, is_first: !self.is_checked, memory: self.memory };
         let decision = check.decide();
+        let is_repetition = match &decision.verdict {
+            Verdict::Start(start) => start.starts.count > 1,
+            _ => true,
+        };
+        self.follows_expiry = is_repetition && JobState::of(record, clocks.store).may_have_succeeded();
         self.memory = decision.memory;
         self.occurrence = decision.occurrence;
         self.replacement = decision.replacement;
@@ -267,7 +275,7 @@ impl Job {
         let note = start_note(lease, start, start.starts.count);
         let key = self.key.clone();
         let request = move |store: &dyn Store, cx: Cx| store.edit(cx, &key, &Edit::NoteJob(note.clone()));
-        if !holder::send_briefly(lease.store(), lease.ttl(), options.limits.store, request)?.has_effect {
+        if !holder::send_briefly(lease.store(), options.limits.release, options.limits.store, request)?.has_effect {
             return Err(report::report_loss(&self.key, report));
         }
         self.messages().report_missed_times(start);

@@ -13,26 +13,26 @@ use super::job::Job;
 use super::lease::acquire::{self, release_all};
 use super::lease::enclosing::{self, Fate, OwnScript};
 use super::lease::prepare::{Preparation, prepare};
-use super::lease::replace;
 use super::lease::stop::{Skip, Stop};
+use super::lease::{late_release, replace};
 use super::plan::Plan;
 use super::pool::KeyPool;
-use super::report::RunReport;
+use super::report::{RunReport, report_loss};
 use super::{advice, lints};
-use crate::child::{Environment, Guardian};
-use crate::codes::{MessageCode, log_error};
+use crate::child::{Environment, Guardian, Side};
+use crate::codes::{MessageCode, log_error, log_info};
 use crate::config::RequestOptions;
 use crate::connect::{self, retry};
 use crate::events::event::Event;
-use crate::events::event_loop::EventLoop;
-use crate::exit::{ExitError, ExitStatus};
-use crate::holder::LeaseSet;
+use crate::events::event_loop::{EventLoop, Woken};
+use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::wait::WaitLimit;
+use crate::holder::{LeaseSet, Ledger, heartbeat_interval};
 use crate::job::{Finding, JobState, Replacement, Stage};
-use crate::model::{Fence, Mode, SkipReason};
+use crate::model::{CommandExit, Fence, Key, Mode, SkipReason};
 use crate::os::clock::BootInstant;
 use crate::os::forced_exit;
-use crate::os::handlers::PendingSignal;
+use crate::os::handlers::{NON_TERMINATING, PendingSignal};
 use crate::os::signal;
 use crate::os::sys::{self, SignalState};
 use crate::output::Level;
@@ -85,7 +85,17 @@ pub(crate) struct Supervision {
     pub(super) signals: PendingSignal,
     pub(super) events: EventLoop,
     pub(super) limit: WaitLimit,
+    /// What the guardian has to release after the end of dlock. A directory sees that end by itself, and needs no ledger.
+    ledger: Option<Arc<Ledger>>,
     began: BootInstant,
+}
+
+impl Drop for Supervision {
+    fn drop(&mut self) {
+        if self.ledger.as_ref().is_some_and(|ledger| !ledger.is_empty()) {
+            self.guardian.let_go();
+        }
+    }
 }
 
 impl<'a> Run<'a> {
@@ -118,6 +128,10 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn new(plan: Plan, supervision: Supervision, store: Arc<dyn Store>, report: &'a mut RunReport) -> Self {
+        let store = match &supervision.ledger {
+            Some(ledger) => ledger.attach(store),
+            None => store,
+        };
         Self { plan, leases: LeaseSet::new(Arc::clone(&store)), store, supervision, report }
     }
 }
@@ -133,8 +147,13 @@ impl Supervision {
         self.guardian.stop_signal = Some(signal);
     }
 
+    /// Notes with which exit the guardian has to release each key, if dlock cannot do that.
+    pub(super) fn set_exits(&self, exit_for: &dyn Fn(&Key) -> Option<CommandExit>) {
+        self.ledger.iter().for_each(|ledger| ledger.set_exits(exit_for));
+    }
+
     /// Starts the guardian. This must happen before dlock starts a thread or opens a store.
-    pub(crate) fn start(Plan { options, pool, .. }: &Plan) -> Result<Self, ExitError> {
+    pub(crate) fn start(Plan { options, settings, pool, .. }: &Plan) -> Result<Self, ExitError> {
         let began = BootInstant::now();
         let signal_state =
             SignalState::note().map_err(|error| ExitError::os("cannot read the signal mask", &error.into()))?;
@@ -146,16 +165,22 @@ impl Supervision {
         };
         // Signals stay blocked until the guardian blocks them itself and dlock can forward them.
         let started = signal::with_signals_blocked(|| {
-            let forked = Guardian::fork(&options.program, options.policy, signal_state, &on_dlock_killed)?;
-            let Some(guardian) = forked else {
-                // This is the guardian, and its work is done. dlock waits for its end.
-                sys::end_fork();
+            let ledger = settings.store.value.directory().is_none().then(Ledger::new).transpose()?;
+            let guardian = match Guardian::fork(&options.program, options.policy, signal_state, &on_dlock_killed)? {
+                Side::Dlock(guardian) => guardian,
+                Side::Guardian(dlock) => {
+                    if let Some(ledger) = &ledger {
+                        dlock.await_end();
+                        late_release::stay_behind(settings, ledger);
+                    }
+                    sys::end_fork();
+                }
             };
             let mut events = EventLoop::new()?;
             guardian.reap_orphans(&mut events);
             forced_exit::arm();
             let limit = WaitLimit::new(options.request.limits, BootInstant::now());
-            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit, began })
+            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit, ledger, began })
         });
         started.map_err(|error| ExitError::os("cannot start the guardian", &error))
     }
@@ -293,18 +318,48 @@ fn may_be_meant_as_job(plan: &Plan, store: &dyn Store) -> bool {
 impl Run<'_> {
     /// Ends the run if something has happened during the wait that skips it.
     pub(crate) fn admit(&mut self) -> Result<(), Stop> {
-        let Plan { options, settings, job, .. } = &mut self.plan;
         if self.supervision.limit.has_waited() {
             // The store may have lost its data.
             for lease in self.leases.iter() {
-                connect::check_id(settings, &*self.store, Cx::default(), Some(lease.key()))?;
+                connect::check_id(&self.plan.settings, &*self.store, Cx::default(), Some(lease.key()))?;
             }
         }
-        if let Some(job) = job {
-            // Another run may have succeeded, and a later scheduled time may have come.
-            job.check_as_holder(&options.request, &*self.store, self.report)?;
+        // Another run may have succeeded, and a later scheduled time may have come.
+        self.check_job()?;
+        if self.plan.job.as_ref().is_some_and(|job| job.follows_expiry) && self.store.capabilities().needs_heartbeat {
+            self.await_late_success()?;
+            self.check_job()?;
         }
-        all_keys::confirm_build_number(options, settings, &self.leases, self.report)
+        all_keys::confirm_build_number(&self.plan.options, &self.plan.settings, &self.leases, self.report)
+    }
+
+    fn check_job(&mut self) -> Result<(), Stop> {
+        let Some(job) = &mut self.plan.job else { return Ok(()) };
+        job.check_as_holder(&self.plan.options.request, &*self.store, self.report)
+    }
+
+    /// Holds the keys for one heartbeat. The store may only just be back, and the last run may still try to record its success.
+    fn await_late_success(&mut self) -> Result<(), Stop> {
+        let (request, kill_after) = (&self.plan.options.request, self.plan.options.policy.kill_after);
+        let Supervision { events, limit, .. } = &mut self.supervision;
+        self.leases.keep_later(kill_after, events);
+        let heartbeat = heartbeat_interval(self.leases[&request.key].ttl(), kill_after);
+        log_info!(Waiting, "the last run of '{}' has expired; waiting a moment for its result", request.key);
+        limit.extend(heartbeat);
+        let until = BootInstant::now().after(heartbeat);
+        loop {
+            match events.wait(&[], Some(until)) {
+                Woken::Event(Event::Signal(Signal::SIGTSTP)) => sys::stop(),
+                Woken::Event(Event::Signal(signal)) if !NON_TERMINATING.contains(&signal) => {
+                    return Err(Stop::Signal(signal));
+                }
+                Woken::Event(event) => self.leases.apply(&event),
+                Woken::Due | Woken::Ready(_) => return Ok(()),
+            }
+            if let Some(key) = self.leases.lost() {
+                return Err(report_loss(key, self.report));
+            }
+        }
     }
 }
 
@@ -320,7 +375,7 @@ impl Run<'_> {
 
     /// Closes the connections to a nearly full database. The commands of this minute may have to log in there.
     pub(crate) fn make_way(&self) {
-        // The first renewal is due after a ninth of the ttl at the earliest.
+        // The first renewal is not due before this time.
         let limit = (self.leases[&self.plan.options.request.key].ttl() / 10).min(MAX_TIME_TO_MAKE_WAY);
         self.store.connections().make_way_for_commands(BootInstant::now().after(limit));
     }
@@ -340,6 +395,9 @@ impl Run<'_> {
             job.record_attempt(&self.leases[&request.key], request, self.report, check)?;
         }
         forced_exit::disarm();
+        // If dlock is killed from now on, its guardian stops the command as after the loss of a lease.
+        let lost = CommandExit { exit: Some(Code::Lost.number().into()), ..CommandExit::default() };
+        self.supervision.set_exits(&|_| Some(lost.clone()));
         let Supervision { guardian, events, .. } = &mut self.supervision;
         let signs_of_life = self.leases.signs_of_life()?;
         self.leases.keep_later(self.plan.options.policy.kill_after, events);

@@ -28,7 +28,7 @@ use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
 use crate::job::{HostGroup, JobState, Message, Sent, Shortage};
 use crate::model::{Decision, Key, Timestamp, WaitMode};
-use crate::os::signal;
+use crate::os::{clock, signal};
 use crate::output;
 use crate::run::lease::acquire::{effective_ttl, hidden_request, new_id};
 use crate::store::{Cx, Edit, Store, StoreError};
@@ -141,6 +141,11 @@ impl<'a> Sending<'a> {
     /// Sends the notification under its lock, or without one that the store refuses. After an error, the command has not run.
     fn send_once(&mut self, store: &dyn Store) -> Result<Delivery, ExitError> {
         let settings = &self.jobs.settings;
+        // The store may only just be back, and the host of the attempt may still try to record its success.
+        let is_expired = matches!(self.notification.subject, Subject::Job(Message::Alarm(alarm)) if alarm.is_expired);
+        if is_expired && !self.is_retry && store.capabilities().needs_heartbeat {
+            clock::sleep(self.job.heartbeat);
+        }
         let lock = match &self.notification.subject {
             Subject::Group(_) => self.lock_of_group(),
             Subject::Hosts(notice) => notice.lock.clone(),

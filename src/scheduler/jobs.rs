@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::mem;
+use std::time::Duration;
 
 use crate::cli::args::{self, LogFormat};
 use crate::cli::parser::GivenOption;
@@ -41,6 +42,8 @@ pub(super) struct Job {
     /// The name of the zone, unless that is the local one.
     pub(super) zone: Option<String>,
     pub(super) line: Line,
+    /// The time between two renewals of its lease.
+    pub(super) heartbeat: Duration,
     pub(super) alarm: Option<JobAlarm>,
 }
 

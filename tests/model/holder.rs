@@ -170,7 +170,7 @@ impl Fixture {
     fn acquire(&self, wait: Option<Duration>) -> Result<Acquired, StoreError> {
         let id = holder::new_lease_id().expect("random bytes");
         let ask = AcquireRequest { wait_mode: WaitMode::SignOfLife(Duration::from_secs(15)), ..ask::ask(id, self.ttl) };
-        let limits = Timeouts { wait, store: Duration::from_secs(5) };
+        let limits = Timeouts { wait, store: Duration::from_secs(5), release: Duration::MAX };
         let mut held = LeaseSet::new(Arc::clone(&self.store));
         holder::acquire(&mut held, &self.key, &ask, limits, &mut self.events.borrow_mut(), &|| Some(Box::new(())))
     }
@@ -184,7 +184,7 @@ impl Fixture {
 
     fn kept_lease(&self) -> Lease {
         let lease = self.lease();
-        lease.keep(BEAT, KILL_AFTER, self.events.borrow().sender()).expect("a thread");
+        lease.keep(KILL_AFTER, self.events.borrow().sender()).expect("a thread");
         lease
     }
 

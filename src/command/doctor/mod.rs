@@ -11,11 +11,11 @@ use serde_json::{Map, Value, json};
 use self::findings::AcceptedFindings;
 use crate::cli::args;
 use crate::codes::FindingId;
-use crate::config::settings::Settings;
+use crate::config::settings::{LeaseTimes, Settings, ttl_for_release};
 use crate::config::{self, Origin, Setting};
 use crate::connect::{self, StoredId};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::RequestLimits;
+use crate::holder::{RequestLimits, heartbeat_interval};
 use crate::model::Timestamp;
 use crate::os::clock::{self, BootInstant};
 use crate::output::{self, Stream, Terminal};
@@ -85,12 +85,11 @@ struct Report {
 /// Returns code 1 if there are warnings, because a lock may be lost. If no lock can be taken, returns the code of the
 /// error.
 pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitStatus, ExitError> {
-    let ttl = settings.ttl(None)?;
-    let kill_after = settings.kill_after(None, &ttl)?;
+    let times = settings.lease_times(None, None)?;
     settings.time_zone.as_ref().map(|name| config::load_zone(Some(name))).transpose()?;
     let mut report = Report {
         store: settings.store.value.identity(),
-        settings: settings_with_origin(settings, &ttl, &kill_after),
+        settings: settings_with_origin(settings, &times.ttl, &times.kill_after),
         store_id: None,
         error: None,
         timing: None,
@@ -98,7 +97,7 @@ pub(super) fn doctor(doctor: &args::Doctor, settings: &Settings) -> Result<ExitS
         findings: findings::of_configuration(settings),
         accepted: AcceptedFindings::read(doctor, settings),
     };
-    if let Err(error) = report.run_checks(settings, ttl.value, ttl.value.saturating_sub(kill_after.value) / 3) {
+    if let Err(error) = report.run_checks(settings, &times) {
         let finding = Finding::from(&error);
         report.accepted.warn_of(&finding);
         report.findings.push(finding);
@@ -159,18 +158,17 @@ fn settings_with_origin(
 
 impl Report {
     /// Runs all checks that need the store.
-    ///
-    /// `heartbeat` is the time between two renewals.
-    fn run_checks(&mut self, settings: &Settings, ttl: Duration, heartbeat: Duration) -> Result<(), StoreError> {
-        // A store that fails just before a heartbeat has the time of two more, less the margin for clocks.
-        let silence = (heartbeat * 2).saturating_sub(ttl.saturating_sub(clock::least_elsewhere(ttl)));
+    fn run_checks(&mut self, settings: &Settings, times: &LeaseTimes) -> Result<(), StoreError> {
+        let (ttl, kill_after) = (times.ttl.value, times.kill_after.value);
+        // The store may fail just before a heartbeat.
+        let silence = clock::least_elsewhere(ttl).saturating_sub(kill_after + heartbeat_interval(ttl, kill_after));
         let store = connect::open_store(settings, OpenMode::Look)?;
         store.identity().clone_into(&mut self.store);
         store.connections().log_in()?;
         // The first request opens the connection and may be retried, so it is not measured.
         connect::retry(settings, &*store, || store.clock(Cx::default()))?;
         let timing = Timing::measure(&*store)?;
-        self.findings.extend(timing.latency_finding(RequestLimits::slowest_renewal(ttl, heartbeat)));
+        self.findings.extend(timing.latency_finding(RequestLimits::slowest_renewal(ttl, kill_after)));
         self.findings.extend(timing.clock_finding());
         self.timing = Some(timing);
         let Diagnosis { facts, findings, .. } = connect::retry(settings, &*store, || store.admin().diagnose(silence))?;
@@ -198,7 +196,7 @@ impl Report {
                 Err(error) => log::debug!("{error}"),
             }
         }
-        self.try_lock(settings, &*store, ttl)
+        self.try_lock(settings, &*store, ttl_for_release(&times.ttl))
     }
 
     /// Tries a lock on a server. The diagnosis of a directory has tried all that a lock needs.

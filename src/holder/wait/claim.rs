@@ -411,6 +411,7 @@ impl Requester {
             level: self.request.level,
             number: LeaseNumber::unique(),
             ttl,
+            request_ttl: ttl,
             grant,
             slot,
             deadline: self.needs_renewal().then(|| Deadline::of_lease(sent, ttl)),

@@ -48,7 +48,10 @@ impl<F> Ended<F> {
         let mut wait = lock(&self.wait);
         *limit = wait.state.limit;
         let mut level = wait.level.take().filter(|_| wait.has_asked || wait.state.is_pending());
-        let (store, answer) = (Arc::clone(&wait.store), wait.answer.take());
+        let (store, mut answer) = (Arc::clone(&wait.store), wait.answer.take());
+        if let Some(Answer::Granted(lease) | Answer::Entered(lease, _)) = &mut answer {
+            lease.request_ttl = lease.ttl.min(limit.timeouts.release);
+        }
         let (mut taken, taken_at) = (std::mem::take(&mut wait.taken), wait.taken_at);
         let (was_taken, confirmed_at) = (wait.state.was_taken, wait.state.confirmed_at);
         let may_hold_key = wait.state.may_hold_key() && !matches!(self.end, End::Signal(_));

@@ -23,6 +23,8 @@ pub struct Timeouts {
     pub wait: Option<Duration>,
     /// The time to retry an unreachable store.
     pub store: Duration,
+    /// The most time for a release that records a success. Other releases get a part of it.
+    pub release: Duration,
 }
 
 /// The time that a run has for all its waits.
@@ -56,6 +58,11 @@ impl WaitLimit {
     /// Returns the limit for a further wait, after one that has given up because another key was lost.
     pub(super) const fn renewed(self) -> Self {
         Self { leave_by: None, ..self }
+    }
+
+    /// Moves the end of `-w`, because the run spends this `time` on something else than a busy key.
+    pub(crate) fn extend(&mut self, time: Duration) {
+        self.until = self.until.map(|until| until.after(time));
     }
 
     /// Returns whether the run waits for a busy key at all.

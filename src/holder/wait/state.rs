@@ -485,7 +485,8 @@ mod tests {
     #[test]
     fn a_try_without_an_answer_does_not_excuse_the_store_as_slow() {
         let at = |millis| BootInstant::since_boot(Duration::from_millis(millis));
-        let timeouts = Timeouts { wait: Some(Duration::from_secs(10)), store: Duration::from_secs(10) };
+        let timeouts =
+            Timeouts { wait: Some(Duration::from_secs(10)), store: Duration::from_secs(10), release: Duration::MAX };
         let (mut state, _) = WaitState::start(WaitLimit::new(timeouts, at(0)), at(0), false, Duration::ZERO);
         let silence = News::Failed(StoreError::new(ErrorKind::Unreachable, "it did not answer in time"));
         for (millis, news) in [(10, News::Taken), (5100, News::Woken), (10_100, silence)] {

@@ -293,7 +293,11 @@ fn report_release(
         Ok(Released::NotYours) => {}
         Ok(_) => log_info!(Released, "released '{key}'"),
         Err(error) if ending.is_some_and(CommandExit::must_be_recorded) => {
-            log_error!(NotReleased, "cannot record the success of '{key}', so the job may count as failed: {error}");
+            let remedy = if ttl.is_some() { "; a process stays behind and keeps trying" } else { "" };
+            log_error!(
+                NotReleased,
+                "cannot record the success of '{key}', so the job may count as failed: {error}{remedy}"
+            );
         }
         Err(error) => {
             let expiry = ttl.map_or_else(String::new, |ttl| format!("; its lease ends within {}", messages::span(ttl)));

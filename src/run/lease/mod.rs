@@ -2,6 +2,7 @@
 
 pub(crate) mod acquire;
 pub(crate) mod enclosing;
+pub(crate) mod late_release;
 pub(crate) mod prepare;
 pub(crate) mod replace;
 pub(crate) mod script_lease;

@@ -60,7 +60,7 @@ impl Cx<'_> {
     }
 
     /// Returns the context for the rest of an operation that `began` earlier.
-    pub(in crate::store) fn rest_since(self, began: BootInstant) -> Self {
+    pub(crate) fn rest_since(self, began: BootInstant) -> Self {
         Self { timeout: self.timeout.map(|timeout| timeout.saturating_sub(BootInstant::now().since(began))), ..self }
     }
 

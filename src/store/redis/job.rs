@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::RedisStore;
 use super::error::RequestError;
 use super::pool::RequestOptions;
-use super::record::{self, JOB_FIELDS};
+use super::record::{self, Encoding, Field, JOB_FIELDS, RESULT_FIELDS};
 use super::reply::Reply;
 use crate::model::{JobNote, Key, Record, Timestamp};
 use crate::store::Cx;
@@ -24,30 +24,34 @@ impl RedisStore {
             let values = json!({ "starts": json!(starts).to_string() }).to_string();
             return self.run_script_with(options, key, "start", &[&level.secret(), &values])?.is("noted");
         }
-        self.change_job(options, key, |job, now| job.note_job(&now, note))
+        // Each release changes the results, so other rules would lose races for nothing.
+        let results: &[_] = if matches!(note, JobNote::Success { .. }) { &RESULT_FIELDS } else { &[] };
+        self.change_job(options, key, &[&JOB_FIELDS, results].concat(), |job, now| job.note_job(&now, note))
     }
 
     /// Applies a rule to the job of a key, and returns whether it had an effect.
     ///
-    /// `rule` gets a record with only the [`JOB_FIELDS`], and the time of the server. It runs again after a lost race.
+    /// `rule` gets a record with only these `fields`, and the time of the server. It may add an event, and runs again after a lost race.
     fn change_job(
         &self,
         options: RequestOptions,
         key: &Key,
+        fields: &[Field],
         rule: impl Fn(&mut Record, Timestamp) -> bool,
     ) -> Result<bool, RequestError> {
         loop {
             let read = self.run_script_with(options, key, "look", &["record"]).map_err(RequestError::unchanged)?;
             let (now, stored) = read.read(Reply::record_fields)?;
-            let before = read.read(|_| record::parse_job(key, &stored))?;
+            let before = read.read(|_| record::parse_part(key, fields, &stored))?;
             let mut after = before.clone();
             let has_effect = rule(&mut after, now);
 
-            let expected = JOB_FIELDS.iter().map(|(name, _)| (*name, or_false(stored.get(*name).cloned())));
+            let expected = fields.iter().map(|(name, _)| (*name, or_false(stored.get(*name).cloned())));
             let expected = expected.collect::<Value>().to_string();
-            let values = if has_effect { changes(&before, &after).to_string() } else { String::new() };
+            let values = if has_effect { changes(fields, &before, &after).to_string() } else { String::new() };
+            let event = after.events.back().map_or_default(|event| Encoding::ForLua.encode(&json!(event)));
             // A rule without an effect is sent, too. Like each write, it removes ended leases, and fails on a replica.
-            let written = self.run_script_with(options, key, "set", &[&expected, &values])?;
+            let written = self.run_script_with(options, key, "set", &[&expected, &values, &event])?;
             if !written.is("changed")? {
                 return Ok(has_effect);
             }
@@ -58,11 +62,11 @@ impl RedisStore {
     }
 }
 
-/// Returns the new texts of the job's fields that differ between two records.
-fn changes(before: &Record, after: &Record) -> Value {
+/// Returns the new texts of the `fields` that differ between two records.
+fn changes(fields: &[Field], before: &Record, after: &Record) -> Value {
     let (before, after) = (json!(before), json!(after));
     let mut values = Map::new();
-    for (name, encoding) in JOB_FIELDS {
+    for &(name, encoding) in fields {
         if before.get(name) != after.get(name) {
             values.insert(name.into(), or_false(after.get(name).map(|value| encoding.encode(value))));
         }

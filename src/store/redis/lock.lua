@@ -1235,13 +1235,14 @@ end
 -- The rules of a job are in Rust alone, and job.rs writes their results with this operation.
 --
 -- Sets the fields in `values` if those in `expected` are unchanged. Both are JSON objects, in which false stands for a
--- missing field. `values` is '' if the rule had no effect.
-local function set_fields(expected, values)
+-- missing field. `values` is '' if the rule had no effect. `added` is an event for the history, or ''.
+local function set_fields(expected, values, added)
   if values == '' then return {'no effect'} end
   for name, text in pairs(cjson.decode(expected)) do
     if (changed[name] or fields[name] or false) ~= text then return {'changed'} end
   end
   for name, text in pairs(cjson.decode(values)) do set_field(name, text or nil) end
+  if added ~= '' then noted[#noted + 1] = added end
   -- The ticket is a write even if the values are the same, so a WAIT after this call covers them.
   next_ticket()
   return {'noted'}
@@ -1252,7 +1253,7 @@ local function note_start(id, values)
   local hold = find_level(id)
   if not hold then return {'not yours'} end
   if hold.revoked then return {'revoked'} end
-  return set_fields('{}', values)
+  return set_fields('{}', values, '')
 end
 
 -- Nodes of a quorum -----------------------------------------------------------------------------------------
@@ -1431,7 +1432,7 @@ else
   if op == 'pause' then answer = pause(cjson.decode(ARGV[4])) end
   if op == 'remove' then answer = remove_waiter(ARGV[4], ARGV[5]) end
   if op == 'start' then answer = note_start(ARGV[4], ARGV[5]) end
-  if op == 'set' then answer = set_fields(ARGV[4], ARGV[5]) end
+  if op == 'set' then answer = set_fields(ARGV[4], ARGV[5], ARGV[6]) end
   if op == 'restore' then answer = restore(cjson.decode(ARGV[4])) end
   if op == 'forget' then answer = forget(ARGV[4], ARGV[5]) end
   if op == 'unlock' then answer = unlock(ARGV[4] == '1', ARGV[5], 6) end

@@ -13,7 +13,7 @@ use crate::model::{Event, Holder, Key, Record, Timestamp, Waiter};
 /// The fields of a job, by their names in the hash and in [`Record`]. Heartbeats and waiters must not change them.
 ///
 /// A field in this table is read with the record, written by `job.rs`, removed by `dlock forget`, and moved with its key in a ring.
-pub(super) const JOB_FIELDS: [(&str, Encoding); 7] = [
+pub(super) const JOB_FIELDS: [Field; 7] = [
     ("schedule", Encoding::Plain),
     ("scheduled_success", Encoding::ForLua),
     ("attempt", Encoding::ForLua),
@@ -22,6 +22,12 @@ pub(super) const JOB_FIELDS: [(&str, Encoding); 7] = [
     ("marks", Encoding::ForLua),
     ("forgotten", Encoding::Plain),
 ];
+
+/// The further fields that the end of a run changes.
+pub(super) const RESULT_FIELDS: [Field; 2] = [("success", Encoding::ForLua), ("tally", Encoding::ForLua)];
+
+/// The name of a field, and how it is stored.
+pub(super) type Field = (&'static str, Encoding);
 
 /// Fields with numbers that the script stores as strings, because Lua would round them.
 const NUMBER_FIELDS: [&str; 11] = [
@@ -153,19 +159,19 @@ impl Reply {
                 "grants": count("grants")?, "expiries": count("expiries")?, "evictions": count("evictions")?,
             },
         });
-        Ok((with_job(record, &fields)?, now))
+        Ok((with_fields(record, &JOB_FIELDS, &fields)?, now))
     }
 }
 
-/// Returns a record that has only the [`JOB_FIELDS`] among the `fields` of a hash.
-pub(super) fn parse_job(key: &Key, fields: &BTreeMap<String, String>) -> Result<Record, RequestError> {
-    with_job(json!(Record::new(key.clone())), fields)
+/// Returns a record that has only these `fields` of a `hash`.
+pub(super) fn parse_part(key: &Key, fields: &[Field], hash: &BTreeMap<String, String>) -> Result<Record, RequestError> {
+    with_fields(json!(Record::new(key.clone())), fields, hash)
 }
 
-/// Adds the [`JOB_FIELDS`] among the `fields` of a hash to the other parts of a record.
-fn with_job(mut record: Json, fields: &BTreeMap<String, String>) -> Result<Record, RequestError> {
-    for (name, encoding) in JOB_FIELDS {
-        if let Some(text) = fields.get(name) {
+/// Adds these `fields` of a `hash` to the other parts of a record.
+fn with_fields(mut record: Json, fields: &[Field], hash: &BTreeMap<String, String>) -> Result<Record, RequestError> {
+    for &(name, encoding) in fields {
+        if let Some(text) = hash.get(name) {
             record[name] = encoding.decode(text)?;
         }
     }

@@ -18,7 +18,7 @@ const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-const LOCK_SCRIPT_SHA1: &str = "823a73a8e06a824667a4a361a7bde9b15dd5239b";
+const LOCK_SCRIPT_SHA1: &str = "028944acc6335e13078ead7a8721449a93473174";
 
 impl RedisStore {
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.

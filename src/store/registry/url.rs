@@ -97,6 +97,15 @@ macro_rules! match_url {
 }
 
 impl StoreUrl {
+    /// Returns whether several servers vote on each lease.
+    pub(crate) const fn is_quorum(&self) -> bool {
+        match self {
+            #[cfg(feature = "redis")]
+            Self::Quorum(_) => true,
+            _ => false,
+        }
+    }
+
     /// Parses the URL of a store. A relative path in it starts at `here`.
     ///
     /// # Errors

@@ -34,7 +34,7 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
         sleep(up_to(Duration::from_secs(8)));
         let wait = pick(&[Some(Duration::ZERO), Some(up_to(TTL)), Some(up_to(TTL * 4)), None]);
         let signal_at = (below(5) == 0).then(|| BootInstant::now().after(up_to(TTL)));
-        let limit = WaitLimit::new(Timeouts { wait, store: STORE_TIMEOUT }, BootInstant::now());
+        let limit = WaitLimit::new(Timeouts { wait, store: STORE_TIMEOUT, release: Duration::MAX }, BootInstant::now());
         let run = Run { wait, limit, signal_at, has_faults };
         let (store, mut request) = (open(), request(new_lease_id().expect("the seed provides it"), TTL, wait));
         let answer = match below(if is_alone { 1 } else { 4 }) {
@@ -63,7 +63,8 @@ pub(super) fn run(open: impl Fn() -> Arc<dyn Store>, is_alone: bool, has_faults:
 
 /// Acquires a free key.
 pub(super) fn acquire(store: Arc<dyn Store>, key: Key, request: AcquireRequest) -> Lease {
-    let limit = WaitLimit::new(Timeouts { wait: None, store: STORE_TIMEOUT }, BootInstant::now());
+    let limit =
+        WaitLimit::new(Timeouts { wait: None, store: STORE_TIMEOUT, release: Duration::MAX }, BootInstant::now());
     let run = Run { wait: None, limit, signal_at: None, has_faults: false };
     let Ok(Answer::Granted(lease)) = run.wait_for(Claim::new(store, key, request, Joining::Never)) else {
         panic!("the key is free");
@@ -75,7 +76,7 @@ pub(super) fn acquire(store: Arc<dyn Store>, key: Key, request: AcquireRequest) 
 fn hold(store: &Arc<dyn Store>, lease: Lease, request: AcquireRequest, must_last: bool) {
     let request = AcquireRequest { lease: lease.id(), level: lease.level(), ..request };
     let mut deadline = lease.deadline().expect("it ends by time");
-    let mut renewals = Renewals::new(TTL, TTL.saturating_sub(KILL_AFTER) / 3, KILL_AFTER, deadline, BootInstant::now());
+    let mut renewals = Renewals::new(TTL, KILL_AFTER, deadline, BootInstant::now());
     for _ in 0..=below(if must_last { 20 } else { 2 }) {
         if !deadline.moment().left().is_zero() {
             checks::claim(lease.key(), &request, deadline.moment());

@@ -11,7 +11,7 @@ use super::network::{Cut, Network};
 use super::weather::{Forecast, Weather};
 use super::{client, request};
 use crate::holder::renewals::{Loss, Renewals};
-use crate::holder::{Lease, MAX_BACKOFF, REQUEST_TIMEOUT, new_lease_id};
+use crate::holder::{Lease, MAX_BACKOFF, REQUEST_TIMEOUT, heartbeat_interval, new_lease_id};
 use crate::model::{CommandExit, Key, Released};
 use crate::os::clock::{BootInstant, sleep};
 use crate::os::simulated_time;
@@ -113,8 +113,8 @@ fn begin(ttl: Duration, kill_after: Duration, phase: u32) -> Cell {
     let store: Arc<dyn Store> = Arc::new(MemoryBackend::new(Arc::clone(&network), grain, None, REQUEST_TIMEOUT));
     let request = request(new_lease_id().expect("the seed provides it"), ttl, None);
     let lease = client::acquire(store, Key::parse("k").expect("a key"), request);
-    let (deadline, interval) = (lease.deadline().expect("it ends by time"), ttl.saturating_sub(kill_after) / 3);
-    let renewals = Renewals::new(ttl, interval, kill_after, deadline, BootInstant::now());
+    let deadline = lease.deadline().expect("it ends by time");
+    let renewals = Renewals::new(ttl, kill_after, deadline, BootInstant::now());
     sleep(renewals.due().left() * phase / (PHASES - 1));
     Cell { ttl, kill_after, network, lease, renewals, deadline: deadline.moment() }
 }
@@ -166,7 +166,7 @@ fn a_holder_whose_answer_is_lost_has_a_whole_ttl_soon_after_its_hedge() {
 fn a_holder_that_gets_no_answers_renews_at_most_twice_as_often() {
     with_each_ttl([600], |mut cell| {
         cell.network.set_weather(Weather::Lagging(Duration::ZERO, Duration::MAX), NEVER);
-        let interval = cell.ttl.saturating_sub(cell.kill_after) / 3;
+        let interval = heartbeat_interval(cell.ttl, cell.kill_after);
         let earliest = cell.renewals.due().after(interval * 4);
         cell.renew(10).is_ok() && BootInstant::now() > earliest
     });

@@ -1,0 +1,247 @@
+//! Lists the levels that a run has yet to release, so that another process can finish that work.
+//!
+//! A level is in the list from the moment at which it is requested until the store has refused or released it. The list is a
+//! file in memory, which a fork shares and which outlasts a kill of its writer.
+
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use serde::{Deserialize, Serialize};
+
+use super::limits::{RELEASE_TIMEOUT, RequestLimits, SHORT_TTL};
+use super::release::release_until;
+use crate::codes::log_info;
+use crate::model::{
+    AcquireRequest, CommandExit, Decision, Event, Fence, JobNote, Key, LevelId, Mode, OwnerInfo, Record, Released,
+    Timestamp,
+};
+use crate::os::clock::BootInstant;
+use crate::os::mutex::lock;
+use crate::os::sys;
+use crate::store::{
+    Admin, Connections, Cx, Edit, Edited, Inspected, Observer, Page, Query, Renewal, Scope, Store, StoreError,
+    StoreInfo, WaitFor,
+};
+
+/// The levels that the store may have, and that this process has to release.
+pub(crate) struct Ledger {
+    file: File,
+    entries: Mutex<Vec<Entry>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Entry {
+    key: Key,
+    level: LevelId,
+    ttl: Duration,
+    /// How the command has ended, or `None` if it has not started.
+    exit: Option<CommandExit>,
+    /// The success of a job, which counts also after the end of its lease.
+    success: Option<Success>,
+    /// Whether a release was sent. It may have taken effect.
+    was_sent: bool,
+    /// The grant, if a success of this level would be that of the key's job.
+    #[serde(skip)]
+    grant: Option<JobGrant>,
+}
+
+#[derive(Clone)]
+struct JobGrant {
+    fence: Fence,
+    info: OwnerInfo,
+    at: BootInstant,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Success {
+    release: Event,
+    /// When the command has ended, as the time since boot.
+    ended: Duration,
+}
+
+impl Entry {
+    fn set_exit(&mut self, exit: Option<CommandExit>) {
+        // A command that runs on is stopped if its release fails, so that success must not count later.
+        let success = exit.as_ref().filter(|exit| exit.must_be_recorded() && !exit.has_run_on);
+        match (success, &self.grant) {
+            (None, _) => self.success = None,
+            (Some(exit), Some(JobGrant { fence, info, at })) if self.success.is_none() => {
+                let now = BootInstant::now();
+                let release = Event::of_release(self.level, *fence, info, now.since(*at), exit.clone());
+                self.success = Some(Success { release, ended: now.as_duration() });
+            }
+            _ => {}
+        }
+        self.exit = exit;
+    }
+}
+
+impl Ledger {
+    pub(crate) fn new() -> io::Result<Arc<Self>> {
+        let file = File::from(memfd_create(c"ledger", MFdFlags::MFD_CLOEXEC)?);
+        Ok(Arc::new(Self { file, entries: Mutex::default() }))
+    }
+
+    /// Returns a store that passes all calls on to `store`, and keeps this list up to date.
+    pub(crate) fn attach(self: &Arc<Self>, store: Arc<dyn Store>) -> Arc<dyn Store> {
+        Arc::new(ListingStore { store, ledger: Arc::clone(self) })
+    }
+
+    pub(crate) fn descriptor(&self) -> RawFd {
+        self.file.as_raw_fd()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        lock(&self.entries).is_empty()
+    }
+
+    /// Notes with which exit each key has to be released, if this process ends before it has done so.
+    pub(crate) fn set_exits(&self, exit_for: &dyn Fn(&Key) -> Option<CommandExit>) {
+        self.change(|entries| entries.iter_mut().for_each(|entry| entry.set_exit(exit_for(&entry.key))));
+    }
+
+    /// Reads the list in a fork, after the process that has written it is done. A damaged list counts as empty.
+    pub(crate) fn inherit(&self) {
+        let mut text = serde_json::Deserializer::from_reader(BufReader::new(&self.file));
+        // The rest of a longer list may follow.
+        *lock(&self.entries) = Vec::deserialize(&mut text).unwrap_or_default();
+    }
+
+    /// Tries for a while to release each level in `store`, a success first. Returns the first error.
+    pub(crate) fn release_all(self: &Arc<Self>, store: Arc<dyn Store>) -> Result<(), StoreError> {
+        let store = self.attach(store);
+        let mut entries = lock(&self.entries).clone();
+        entries.sort_by_key(|entry| entry.success.is_none());
+        let mut result = Ok(());
+        for Entry { key, level, ttl, exit, .. } in entries {
+            let limits = RequestLimits::brief(SHORT_TTL, ttl.max(RELEASE_TIMEOUT), RELEASE_TIMEOUT);
+            result = result.and(release_until(&store, &key, level, exit.as_ref(), limits).map(drop));
+        }
+        result
+    }
+
+    /// Removes the levels that have expired by themselves if nothing has renewed them for this `time`. A success stays.
+    pub(crate) fn forget_expired(&self, time: Duration) {
+        lock(&self.entries).retain(|entry| entry.success.is_some() || time < entry.ttl);
+    }
+
+    fn remove(&self, level: LevelId) {
+        self.change(|entries| entries.retain(|entry| entry.level != level));
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Vec<Entry>) -> T) -> T {
+        let mut entries = lock(&self.entries);
+        let result = change(&mut entries);
+        let text = serde_json::to_vec(&*entries).map_err(io::Error::from);
+        // With a limit on the size of files, a killed run costs its whole lease.
+        if let Err(error) = text.and_then(|text| self.file.write_all_at(&text, 0)) {
+            log_info!(SystemError, "cannot note the leases for a later release: {}", sys::words(&error));
+        }
+        result
+    }
+}
+
+/// A store whose requests and releases change a [`Ledger`].
+struct ListingStore {
+    store: Arc<dyn Store>,
+    ledger: Arc<Ledger>,
+}
+
+impl Store for ListingStore {
+    fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
+        let AcquireRequest { level, .. } = *request;
+        let was_listed = self.ledger.change(|entries| {
+            let was_listed = entries.iter().any(|entry| entry.level == level);
+            if !was_listed {
+                let (key, ttl) = (key.clone(), request.ttl.unwrap_or_default());
+                entries.push(Entry { key, level, ttl, exit: None, success: None, was_sent: false, grant: None });
+            }
+            was_listed
+        });
+        let decision = self.store.acquire(cx, key, request);
+        match &decision {
+            Ok(Decision::Granted { grant, .. }) => {
+                let mut entries = lock(&self.ledger.entries);
+                let is_job = level == request.lease && request.mode == Mode::Exclusive;
+                if is_job && let Some(entry) = entries.iter_mut().find(|entry| entry.level == level) {
+                    entry.grant =
+                        Some(JobGrant { fence: grant.fence, info: request.info.clone(), at: BootInstant::now() });
+                }
+            }
+            Err(error) if error.maybe_done || was_listed => {}
+            // A place in the queue soon ends by itself.
+            _ => self.ledger.remove(level),
+        }
+        decision
+    }
+
+    fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
+        let began = BootInstant::now();
+        let (success, is_repeated) = self.ledger.change(|entries| {
+            let Some(entry) = entries.iter_mut().find(|entry| entry.level == level) else { return (None, false) };
+            entry.set_exit(exit.cloned());
+            (entry.success.clone(), std::mem::replace(&mut entry.was_sent, true))
+        });
+        let mut released = self.store.release(cx, key, level, exit)?;
+        if let (Released::NotYours, Some(Success { release, ended })) = (released, success) {
+            let ago = BootInstant::now().since(BootInstant::since_boot(ended));
+            let note = Edit::NoteJob(JobNote::Success { release: Box::new(release), ago });
+            self.store.edit(cx.rest_since(began), key, &note)?;
+            // Without an outage, the store has lost the lease while the command ran, and the caller has to know that.
+            if is_repeated {
+                released = Released::Freed;
+            }
+        }
+        self.ledger.remove(level);
+        Ok(released)
+    }
+
+    fn info(&self) -> &StoreInfo {
+        self.store.info()
+    }
+
+    fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
+        self.store.renew(cx, key, level, ttl)
+    }
+
+    fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {
+        self.store.edit(cx, key, edit)
+    }
+
+    fn read(&self, cx: Cx, query: Query) -> Result<Vec<Inspected>, StoreError> {
+        self.store.read(cx, query)
+    }
+
+    fn list(&self, cx: Cx, scope: Scope, from: Option<&str>) -> Result<Page, StoreError> {
+        self.store.list(cx, scope, from)
+    }
+
+    fn delete_if(&self, cx: Cx, key: &Key, is_unused: &dyn Fn(&Record) -> bool) -> Result<bool, StoreError> {
+        self.store.delete_if(cx, key, is_unused)
+    }
+
+    fn wait(&self, key: &Key, watch: &WaitFor, timeout: Option<Duration>) -> Result<(), StoreError> {
+        self.store.wait(key, watch, timeout)
+    }
+
+    fn observe(&self, key: Option<&Key>) -> Result<Box<dyn Observer>, StoreError> {
+        self.store.observe(key)
+    }
+
+    fn clock(&self, cx: Cx) -> Result<Timestamp, StoreError> {
+        self.store.clock(cx)
+    }
+
+    fn admin(&self) -> &dyn Admin {
+        self.store.admin()
+    }
+
+    fn connections(&self) -> &dyn Connections {
+        self.store.connections()
+    }
+}
