@@ -179,7 +179,11 @@ pub(crate) fn mode_to_check(settings: &Settings, mode: OpenMode) -> OpenMode {
 impl From<ErrorKind> for Code {
     fn from(kind: ErrorKind) -> Self {
         match kind {
-            ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded | ErrorKind::Stuck => Self::Unreachable,
+            ErrorKind::Unreachable
+            | ErrorKind::Contended
+            | ErrorKind::Crowded
+            | ErrorKind::Recovering
+            | ErrorKind::Stuck => Self::Unreachable,
             ErrorKind::Refused => Self::Refused,
             ErrorKind::Unprepared | ErrorKind::Unfit => Self::Config,
             ErrorKind::Untrusted => Self::CannotCreate,

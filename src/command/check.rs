@@ -25,7 +25,7 @@ pub(super) fn check(check: &args::LeaseArgs, settings: &Settings) -> Result<Exit
     let mut sent = BootInstant::now();
     let record = connect::retry(settings, &*store, || {
         sent = BootInstant::now();
-        store.read_one(cx, Query::Head(key))
+        store.read_for_lease(cx, Query::Head(key), |record| script_lease::find(record, &name).is_none())
     })?;
     let record = record.as_ref();
     let hold = record.and_then(|record| script_lease::find(record, &name));

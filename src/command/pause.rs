@@ -156,7 +156,11 @@ fn await_holders(
 ) -> Result<ExitStatus, ExitError> {
     let reader = Reader::new(settings, store).of_all_parts();
     let all = KeyFilter::Matching(names.iter().map(Key::to_string).collect());
-    let mut held = still_held(reader, &all)?.records;
+    let read_all = || {
+        connect::retry(settings, store, || store.check_holders_known(Cx::default(), None))?;
+        still_held(reader, &all)
+    };
+    let mut held = read_all()?.records;
     if !held.is_empty() && !deadline.left().is_zero() {
         messages::report(MessageCode::Waiting, &format!("{} still held; waiting", messages::held(&held)));
     }
@@ -169,7 +173,7 @@ fn await_holders(
         // A list of the store is expensive, so it only confirms the end. A run with `--ignore-pause` may have begun.
         held = still_held(reader, &KeyFilter::Named(held))?.records;
         if held.is_empty() {
-            held = still_held(reader, &all)?.records;
+            held = read_all()?.records;
         }
     }
     let listed = connect::retry(settings, store, || pauses::list(store))?;

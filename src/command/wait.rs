@@ -169,7 +169,10 @@ impl Goal for FreeKey {
 
     fn try_once(&mut self, cx: Cx, _: Duration) -> Result<TryResult<()>, StoreError> {
         let started = BootInstant::now();
-        let (mut records, now) = match self.announced.take() {
+        let announced = self.announced.take();
+        // An update from within a grace must not count after it.
+        self.store.check_holders_known(cx, self.filter.single()).inspect_err(|_| self.updates = None)?;
+        let (mut records, now) = match announced {
             Some(announced) => announced,
             None => (self.filter.read(&*self.store, cx)?.complete()?, self.store.now()),
         };

@@ -89,6 +89,8 @@ pub(crate) struct Memory {
     pub(super) limits: Option<Limits>,
     /// The oldest time without a success, if it was beyond the stored limits.
     pub(super) lost_time: Option<Timestamp>,
+    /// The store may have lost the only attempt for a time before this one. The holder of the key asks for that.
+    pub(crate) lost_before: Timestamp,
 }
 
 /// One look of a run at the record of its job.

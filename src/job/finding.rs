@@ -38,6 +38,8 @@ pub(crate) struct Finding {
     pub(super) head_start: Option<HeadStart>,
     /// The time that a small move leaves out.
     pub(super) left_out: Option<Timestamp>,
+    /// Whether the loop had the line at the scheduled time, so that it has seen each attempt for that time.
+    pub(crate) was_watched: bool,
 }
 
 /// An attempt or a success for a scheduled time. The order of the fields decides which of two the loop keeps.
@@ -60,6 +62,7 @@ impl Finding {
             lost: None,
             head_start: None,
             left_out: None,
+            was_watched: false,
         }
     }
 

@@ -253,6 +253,7 @@ impl<'a> Situation<'a> {
     fn ask(&self, finding: Finding) -> Look {
         let planned = self.agenda.early_look.map(|early| early.planned);
         let planned = planned.filter(|planned| self.check.clocks.host < *planned && finding.attempt.is_none());
+        let finding = Finding { was_watched: !self.agenda.loaded_at.has_reached(self.time), ..finding };
         Look { asks: true, planned, ..self.store(None, finding, self.missed_time()) }
     }
 

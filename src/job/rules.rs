@@ -164,6 +164,7 @@ fn remember(check: Check, timetable: &Timetable) -> Memory {
     Memory {
         limits: check.memory.limits.or(Some(stored_limits)),
         lost_time: latest_due(job).filter(|due| job.is_beyond_limits(*due)).or(check.memory.lost_time),
+        ..check.memory
     }
 }
 
@@ -207,7 +208,7 @@ impl<'a> ScheduledRun<'a> {
             writes.ask = turn.ask();
             return Verdict::Due;
         }
-        if let Some(limit) = self.exhausted().or_else(|| self.late()) {
+        if let Some(limit) = self.exhausted().or_else(|| self.late()).or_else(|| self.may_be_lost()) {
             writes.ask = turn.ask();
             return Verdict::Skipped(limit);
         }
@@ -273,6 +274,11 @@ impl<'a> ScheduledRun<'a> {
         }
         let failure = self.check.job().last_failure();
         Some(Cause::Exhausted { count: starts.count, failure })
+    }
+
+    /// Returns the cause if the store may have lost the only attempt for this time.
+    fn may_be_lost(&self) -> Option<Cause<'a>> {
+        (self.occurrence.time < self.check.memory.lost_before).then_some(Cause::MayBeLost)
     }
 
     /// Returns the cause if `--start-within` allows no start any more.

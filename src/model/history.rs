@@ -39,6 +39,9 @@ pub struct CommandExit {
     /// Whether the run had the option `--once-per`. The store then has to remember its success after a crash, too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once_per: bool,
+    /// The period of that option in milliseconds, if the run had no schedule. Redis protects the success for so long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub once_per_ms: Option<u64>,
     /// Whether the command could not be started. The exit code is then that of dlock.
     #[serde(rename = "not_started", default, deserialize_with = "is_present", skip_serializing_if = "Not::not")]
     pub is_not_started: bool,

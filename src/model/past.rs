@@ -134,7 +134,9 @@ impl Record {
         if self.has_forgotten(release.fence) {
             return false;
         }
-        let mut is_news = self.tally.as_deref_mut().is_some_and(|tally| tally.amend(&release));
+        let amended = self.valid_tally().and_then(|tally| tally.amended_by(&release));
+        let mut is_news = amended.is_some();
+        self.tally = amended.map(Into::into).or(self.tally.take());
         let mut replace_earlier = |kept: &mut Option<Box<Event>>| {
             // The end of this very lease may be its expiry.
             if kept.as_ref().is_none_or(|end| end.fence < release.fence || end.is_amended_by(&release)) {

@@ -4,7 +4,6 @@
 //! the leases that had ended at its last change, and a difference to the record's own number marks a time as partly known.
 
 use std::ops::Range;
-use std::time::Duration;
 use std::{fmt, iter};
 
 use serde::{Deserialize, Serialize};
@@ -17,8 +16,6 @@ pub(super) const UNKNOWN: &str = "?";
 
 /// The number of failures that are kept.
 pub(super) const MAX_FAILURES: usize = 3;
-
-const DAY: Duration = Duration::from_hours(24);
 
 /// The length of a period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -269,23 +266,23 @@ impl Tally {
         }
     }
 
-    /// Counts a `success` in place of the loss of its lease. Returns `false` if that loss is not among the last failures.
+    /// Returns the tally with a `success` in place of the loss of its lease, if that is among the last failures.
     ///
     /// The number of all failures stays, because it is a counter of Prometheus.
-    pub(super) fn amend(&mut self, success: &Event) -> bool {
-        let Some(index) = self.failures.iter().position(|failure| failure.to_event().is_amended_by(success)) else {
-            return false;
-        };
-        let loss = self.failures.remove(index);
+    pub(super) fn amended_by(&self, success: &Event) -> Option<Self> {
+        let index = self.failures.iter().position(|failure| failure.to_event().is_amended_by(success))?;
+        let mut tally = self.clone();
+        let loss = tally.failures.remove(index);
         for period in Unit::ALL.map(|unit| unit.period_at(loss.at)) {
-            let counts = self.counts(period);
+            let mut counts = tally.counts(period);
+            // The row may no longer have that period.
             if counts.lost > 0 {
-                self.periods.set(period, &Counts { lost: counts.lost - 1, ..counts }.to_string(), "");
+                counts.lost -= 1;
+                counts.add(success);
+                tally.periods.set(period, &counts.to_string(), "");
             }
         }
-        // A time before the first period of a row would count as the sign of a wrong clock.
-        self.add(&Event { at: success.at.max(self.periods.newest(Unit::Hour).start().before(DAY)), ..success.clone() });
-        true
+        Some(tally)
     }
 
     pub(super) fn add(&mut self, end: &Event) {

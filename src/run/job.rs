@@ -20,11 +20,15 @@ use crate::job::{
     Cause, Check, Clocks, EmptiedFile, Finding, JobState, Line, Memory, OnBusy, Replacement, Rule, Stage, Start,
     Verdict, Writes, programs,
 };
-use crate::model::{CommandExit, HostTime, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts};
+use crate::model::{CommandExit, HostTime, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts, Timestamp};
 use crate::store::{Cx, Edit, Inspected, Store, StoreError};
+use crate::view::json::millis;
 
 /// How long a run may take to take back an attempt whose command does not start.
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long cron may take to start a run.
+const ON_TIME: Duration = Duration::from_secs(5);
 
 /// The options of a run that matter for its job, besides the rule.
 #[derive(Clone, Copy)]
@@ -48,6 +52,7 @@ pub(super) struct Job {
     pub(super) is_checked: bool,
     /// Whether the last check has found that the run would repeat one that has expired.
     pub(super) follows_expiry: bool,
+    began: HostTime,
     memory: Memory,
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
@@ -97,6 +102,7 @@ impl Job {
             done_code,
             is_checked: false,
             follows_expiry: false,
+            began: host_time(),
             memory: Memory::default(),
             occurrence: None,
             replacement,
@@ -134,9 +140,26 @@ impl Job {
         store: &dyn Store,
         report: &mut RunReport,
     ) -> Result<(), Stop> {
-        let check = || self.carry_out(options, store, Cx::default(), store.inspect_head(&options.key)?, Stage::Holding);
+        let check = || {
+            self.memory.lost_before = self.lost_before(store)?;
+            self.carry_out(options, store, Cx::default(), store.inspect_head(&options.key)?, Stage::Holding)
+        };
         let checked = holder::retry_on(store, options.limits.store, check)?;
         self.conclude(checked, options, store, Cx::default(), report)
+    }
+
+    /// Returns before when an attempt may be missing in the store, unless that does not matter for this run.
+    fn lost_before(&self, store: &dyn Store) -> Result<Timestamp, StoreError> {
+        let Rule::Scheduled(timetable) = &self.line.rule else { return Ok(Timestamp::default()) };
+        if timetable.limits.attempts != Some(1) || self.look.is_some_and(|look| look.was_watched) {
+            return Ok(Timestamp::default());
+        }
+        let lost_before = store.connections().recovery(Cx::default(), Some(&self.key))?.lost_before;
+        // A run that cron has started on time, and before the loss, has watched that time itself. After a failover, its own
+        // request may be the first one, and so date the loss.
+        let began = self.began.reading();
+        let is_on_time = timetable.calendar.occurrence_at(began).is_some_and(|it| began.since(it.time) < ON_TIME);
+        Ok(if is_on_time && began < lost_before { Timestamp::default() } else { lost_before })
     }
 
     /// Returns both clocks. A store may tell its time only together with a record.
@@ -294,6 +317,9 @@ impl Job {
     /// Marks the exit of the command as one on which later runs depend.
     pub(super) fn mark(&self, mut exit: CommandExit) -> CommandExit {
         exit.once_per = true;
+        if let Rule::Within(period) = self.line.rule {
+            exit.once_per_ms = Some(millis(period));
+        }
         CommandExit { scheduled: self.occurrence.map(Into::into), ..exit }
     }
 

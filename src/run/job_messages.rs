@@ -27,7 +27,9 @@ impl JobMessages<'_> {
         let (code, reason, by) = match cause {
             Cause::Done { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.end.info)),
             Cause::DoneWithin { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.info)),
-            Cause::Exhausted { .. } | Cause::LaterAttempt => (MessageCode::Busy, SkipReason::Attempts, None),
+            Cause::Exhausted { .. } | Cause::LaterAttempt | Cause::MayBeLost => {
+                (MessageCode::Busy, SkipReason::Attempts, None)
+            }
             Cause::Dismissed { .. } => (MessageCode::Busy, SkipReason::Dismissed, None),
             Cause::Late(_) => (MessageCode::Busy, SkipReason::Late, None),
             Cause::Turn => (MessageCode::Busy, SkipReason::Turn, None),
@@ -80,6 +82,11 @@ impl JobMessages<'_> {
                     own(|occurrence| occurrence.time)
                 )
             }
+            Cause::MayBeLost => format!(
+                "'{key}' may have had its one attempt for {} before the store has lost data, so this run is skipped; if \
+                 it has not, add '--catch-up'",
+                own(|occurrence| occurrence.time)
+            ),
             Cause::Late(late) => format!(
                 "'{key}' had to start within {} after {}, so this run is skipped; the job is due again at {}",
                 messages::span(late.window),

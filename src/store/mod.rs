@@ -31,7 +31,7 @@ mod s3;
 #[cfg(feature = "remote")]
 mod sql;
 
-pub use self::api::connections::Connections;
+pub use self::api::connections::{Connections, Recovery};
 pub use self::api::context::Cx;
 pub(crate) use self::api::context::Hedges;
 pub use self::api::diagnosis;

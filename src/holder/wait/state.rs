@@ -256,6 +256,13 @@ impl WaitState {
                 self.limit.has_waited |= self.limit.waits();
                 Step::Sleep(retry_after.max(backoff_time(MAX_BACKOFF).saturating_sub(now.since(self.step_began))))
             }
+            // The store answers, and will soon decide. If `-w` ends before that, the key has not been found busy.
+            ErrorKind::Recovering => {
+                self.note_answer();
+                self.crowd = None;
+                self.undecided = Some(error);
+                Step::Sleep(backoff_time(MAX_BACKOFF))
+            }
             _ if self.waits_for_room(&error, retry_after) => self.crowded(now, failed, error, retry_after),
             // The end of `-w` has cut the try short.
             _ if !may_be_done && self.deadline().is_some_and(|deadline| deadline <= now) => Step::Stop,

@@ -101,7 +101,8 @@ pub(crate) fn key_of(
     };
     let short = lease.short();
     for key in keys {
-        let Some(record) = store.read_one(cx, Query::Head(key))? else { continue };
+        let record = store.read_for_lease(cx, Query::Head(key), |record| record.hold(lease).is_none())?;
+        let Some(record) = record else { continue };
         let of_event = || record.known_events().into_iter().find(|event| event.lease == short).map(|event| &event.info);
         if let Some(info) = record.hold(lease).map(|holder| &holder.info).or_else(of_event) {
             return Ok((is_open(info) && Fate::of_script(&record, lease) != Fate::Finished).then(|| key.clone()));
@@ -231,7 +232,8 @@ pub(crate) enum Fate {
 impl Fate {
     /// Reads the state of `lease` from the record of `key`.
     pub(crate) fn read(store: &dyn Store, cx: Cx, key: &Key, lease: LeaseId) -> Result<Self, StoreError> {
-        Ok(store.read_one(cx, Query::Record(key))?.map_or(Self::Lost, |record| Self::of(&record, lease)))
+        let record = store.read_for_lease(cx, Query::Record(key), |record| record.hold(lease).is_none())?;
+        Ok(record.map_or(Self::Lost, |record| Self::of(&record, lease)))
     }
 
     /// Returns the state of a `lease` of `dlock acquire`. A lease that the record does not know counts as finished.

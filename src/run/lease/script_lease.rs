@@ -30,7 +30,8 @@ pub(crate) fn find<'a>(record: &'a Record, name: &LeaseName) -> Option<&'a Holde
 /// # Errors
 /// An [`ExitError`] with code 64 if the lease belongs to a `dlock run`, which renews and releases it itself.
 pub(crate) fn read(settings: &Settings, store: &dyn Store, name: &LeaseName) -> Result<Option<Holder>, ExitError> {
-    let record = crate::connect::retry(settings, store, || store.read_one(context(name), Query::Head(&name.key)))?;
+    let read = || store.read_for_lease(context(name), Query::Head(&name.key), |record| find(record, name).is_none());
+    let record = crate::connect::retry(settings, store, read)?;
     let hold = record.as_ref().and_then(|record| find(record, name));
     if let Some(hold) = hold.filter(|hold| hold.is_of_run()) {
         let (lease, key) = (hold.lease.short(), &name.key);

@@ -3,6 +3,7 @@
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use super::context::Cx;
 use super::error::StoreError;
 use super::parallel;
 use crate::model::{Key, LevelId, Timestamp};
@@ -91,8 +92,32 @@ pub trait Connections {
         Ok(())
     }
 
+    /// Asks what the server of a key, or any server, may have lost in its last restart or failover.
+    fn recovery(&self, cx: Cx, key: Option<&Key>) -> Result<Recovery, StoreError> {
+        Ok(Recovery::default())
+    }
+
     /// Returns the name of the server that has this key, if the keys are spread over several and it is known.
     fn shard_of(&self, key: &Key) -> Option<String> {
         None
+    }
+}
+
+/// What a store may have lost in a restart or a failover. By default, that is nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Recovery {
+    /// Whether holders may still come back to store their leases again.
+    pub is_in_grace: bool,
+    /// The writes before this time may be missing.
+    pub lost_before: Timestamp,
+}
+
+impl Recovery {
+    /// Returns what two servers have lost together.
+    pub(in crate::store) fn and(self, other: Self) -> Self {
+        Self {
+            is_in_grace: self.is_in_grace || other.is_in_grace,
+            lost_before: self.lost_before.max(other.lost_before),
+        }
     }
 }

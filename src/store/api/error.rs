@@ -12,6 +12,10 @@ const MAX_MESSAGE: usize = 200;
 /// What the message of a full store suggests.
 pub(in crate::store) const PRUNE_ADVICE: &str = "'dlock prune' deletes old keys";
 
+/// What an error of the kind [`ErrorKind::Recovering`] says about its store.
+pub(in crate::store) const GRACE_MESSAGE: &str =
+    "it has just started or taken over, and waits for the holders whose leases it may have lost";
+
 /// The kind of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -21,6 +25,8 @@ pub enum ErrorKind {
     Contended,
     /// The store answers, but has no connection left for another client. A retry helps once others have disconnected.
     Crowded,
+    /// The store may have lost leases, and gives their holders a grace of some seconds to store them again. A retry helps.
+    Recovering,
     /// Another client blocks the store.
     Stuck,
     /// The store refused the request.
@@ -69,7 +75,8 @@ impl StoreError {
     /// Returns whether a retry may help.
     #[must_use]
     pub const fn is_temporary(&self) -> bool {
-        matches!(self.kind, ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded) || self.is_unknown()
+        matches!(self.kind, ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded | ErrorKind::Recovering)
+            || self.is_unknown()
     }
 
     /// Returns whether dlock does not know the error of the server. If it lasts, the store counts as unfit.

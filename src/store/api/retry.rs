@@ -25,7 +25,7 @@ pub(crate) fn backoff_time(max: Duration) -> Duration {
 /// Repeats `operation` until the store has failed for `timeout`. Returns the last error then.
 ///
 /// `retry_after` returns how long the server wants no request. If that is too long, there is one more try at the end.
-/// Lost races do not count, because the store answers then.
+/// Lost races and a grace do not count, because the store answers then.
 pub(crate) fn retry<T>(
     timeout: Duration,
     retry_after: impl Fn() -> Duration,
@@ -41,6 +41,11 @@ pub(crate) fn retry<T>(
         if error.kind == ErrorKind::Contended {
             until = None;
             clock::sleep(retry_after().min(timeout));
+            continue;
+        }
+        if error.kind == ErrorKind::Recovering {
+            until = None;
+            clock::sleep(backoff_time(MAX_BACKOFF));
             continue;
         }
         // Of an operation with many requests, only the last one has failed.

@@ -6,7 +6,7 @@ use super::connections::Connections;
 use super::context::Cx;
 use super::diagnosis::Diagnosis;
 use super::edit::{Edit, Edited};
-use super::error::{ErrorKind, StoreError};
+use super::error::{ErrorKind, GRACE_MESSAGE, StoreError};
 use super::listing::{Inspected, Page, Query, Scope};
 use super::observer::Observer;
 use crate::codes::log_warn_if_new;
@@ -90,6 +90,26 @@ impl dyn Store + '_ {
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.connections().now()
+    }
+
+    /// Fails if a holder of the key, or of any key, may be missing in the records because it has yet to come back.
+    pub(crate) fn check_holders_known(&self, cx: Cx, key: Option<&Key>) -> Result<(), StoreError> {
+        if !self.connections().recovery(cx, key)?.is_in_grace {
+            return Ok(());
+        }
+        Err(StoreError::new(ErrorKind::Recovering, format_args!("{}: {GRACE_MESSAGE}", self.describe()))
+            .before_anything())
+    }
+
+    /// Returns the first record of a query about a key. Fails if that `lacks` a lease whose holder may yet come back.
+    pub(crate) fn read_for_lease(&self, cx: Cx, query: Query, lacks: impl Fn(&Record) -> bool) -> Inspected {
+        let record = self.read_one(cx, query)?;
+        if let Query::Head(key) | Query::Record(key) = query
+            && record.as_ref().is_none_or(lacks)
+        {
+            self.check_holders_known(cx, Some(key))?;
+        }
+        Ok(record)
     }
 
     /// Returns the first record of a query.

@@ -35,6 +35,8 @@ pub(super) struct ClusterMap {
 #[derive(Default)]
 struct KnownNodes {
     owners: HashMap<u16, Endpoint>,
+    /// The first slot of each range, and the lowest slot of its master. A failover changes neither.
+    homes: BTreeMap<u16, u16>,
     /// All known masters and replicas. The seeds may be gone when they are needed again.
     nodes: Vec<Endpoint>,
     /// The offset of the first node to ask if the owner of a slot is unknown. It changes with each request.
@@ -159,6 +161,16 @@ impl ClusterMap {
     pub(super) fn server_of(&self, slot: u16) -> Result<Endpoint, RequestError> {
         let owner = self.owner(slot);
         owner.or_else(|| self.candidates().into_iter().next()).ok_or_else(no_nodes)
+    }
+
+    /// Returns the lowest slot of the master that has a slot, as far as is known.
+    pub(super) fn home_of(&self, slot: u16) -> u16 {
+        lock(&self.known).homes.range(..=slot).next_back().map_or(slot, |(_, home)| *home)
+    }
+
+    /// Returns the lowest slot of each master.
+    pub(super) fn homes(&self) -> Vec<u16> {
+        lock(&self.known).homes.iter().filter(|(first, home)| first == home).map(|(_, home)| *home).collect()
     }
 
     /// Groups the positions of `slots` by the node that has the slot, as far as is known.
@@ -307,7 +319,10 @@ impl ClusterMap {
             found.push(Range { from, to, owner, replicas: nodes.collect() });
         }
         let mut known = lock(&self.known);
+        known.homes.clear();
         for Range { from, to, owner, replicas } in &found {
+            let home = found.iter().filter(|other| other.owner == *owner).map(|other| other.from).min();
+            known.homes.insert(*from, home.unwrap_or(*from));
             known.owners.extend((*from..=*to).map(|slot| (slot, owner.clone())));
             for node in std::iter::once(owner).chain(replicas) {
                 if !known.nodes.contains(node) {

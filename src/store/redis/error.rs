@@ -3,7 +3,7 @@
 use super::address::{Address, Endpoint, Servers};
 use super::ring::Membership;
 use crate::store::ErrorKind;
-use crate::store::api::error::{PRUNE_ADVICE, shown};
+use crate::store::api::error::{GRACE_MESSAGE, PRUNE_ADVICE, shown};
 use crate::store::net::error::{self, ClassifyError};
 
 /// Why a request failed.
@@ -26,6 +26,8 @@ pub(super) enum ServerError {
     OtherNodeList(Membership),
     /// It is not known which server to ask, for this reason.
     NoServer(String),
+    /// The server grants no key yet, so that holders can store their leases again.
+    Grace,
 }
 
 impl From<redis::ServerError> for RequestError {
@@ -71,7 +73,7 @@ impl ClassifyError for ServerError {
     }
 
     fn is_definite(&self) -> bool {
-        matches!(self, Self::Refused(_) | Self::NoServer(_) | Self::OtherNodeList(_))
+        matches!(self, Self::Refused(_) | Self::NoServer(_) | Self::OtherNodeList(_) | Self::Grace)
     }
 
     fn is_crowded(&self) -> bool {
@@ -117,6 +119,7 @@ impl ClassifyError for ServerError {
             }
             Self::OtherNodeList(membership) => membership.kind_and_message(),
             Self::NoServer(message) => (ErrorKind::Unreachable, message),
+            Self::Grace => (ErrorKind::Recovering, GRACE_MESSAGE.into()),
         }
     }
 }

@@ -23,6 +23,8 @@
 --   2    the time in microseconds if a test sets the clock, otherwise ''
 --   3    the key
 --   4 …  the arguments of the operation
+--   then the name of the hash in which the server notes its present life, or '' if the operation does not depend on that
+--   last the life of the server that the caller has known, or ''
 --
 -- The record has a field 'h:LEASE' for each holder. It has a field 'o:LEASE' with the time of the offer for each waiter
 -- that could take the key now. cjson rounds numbers of more than 14 digits, so these are stored as strings. Values that
@@ -30,9 +32,9 @@
 -- records: see the rule in src/model/record.rs.
 --
 -- A full server with a volatile-* policy evicts keys that have a TTL. So the record and the queue have no TTL while the
--- key is held or waited for. The record gets one when the key becomes free. If all holders and waiters died, the next
--- caller that is granted any key sets the TTL: see retire(). A key with a schedule or a build number has no TTL until it is
--- forgotten.
+-- key is held or waited for. The record gets one when the key becomes free. If all holders and waiters died, or --once-per
+-- has needed its success, a later caller that is granted any key sets the TTL: see retire(). A key with a schedule or a
+-- build number has no TTL until it is forgotten.
 --
 -- Lua allows 200 local names at a time. So each section after the helpers declares the functions that later ones use, and
 -- keeps all other names in a block of its own.
@@ -41,6 +43,8 @@ local op, stamp = ARGV[1]:match('^(%l+) ?(%x*)$')
 local ring = stamp ~= '' and table.remove(KEYS)
 local record, queue, waiters, life, events, wake, index, in_use, node = unpack(KEYS)
 local clock, key = ARGV[2], ARGV[3]
+local known_life = table.remove(ARGV)
+local server = table.remove(ARGV)
 
 local LAYOUT = 1
 local OFFER = 1000000       -- microseconds, as in the model
@@ -75,11 +79,68 @@ if not now then
   now = time[1] * 1000000 + time[2]
 end
 
--- With 'replica-read-only no', a replica takes writes. A script needs INFO to see that, and Redis 7 to ask for that right.
+-- The life of the server ------------------------------------------------------------------------------------
+
+-- Redis 7 tells whether the user has a right. A refusal would fill the server's log of security events.
 local knows_rights, may_ask = pcall(redis.acl_check_cmd, 'INFO')
-if op ~= 'look' and knows_rights and may_ask and tostring(redis.pcall('INFO', 'replication')):find('role:slave') then
-  return redis.error_reply('READONLY The server is a replica.')
+
+-- Returns a section of INFO, or '' if the user may not read it.
+local function info(section)
+  local text = (may_ask or not knows_rights) and redis.pcall('INFO', section)
+  return type(text) == 'string' and text or ''
 end
+
+-- With 'replica-read-only no', a replica takes writes.
+local replication = op ~= 'look' and info('replication') or ''
+if replication:find('role:slave', 1, true) then return redis.error_reply('READONLY The server is a replica.') end
+
+-- A life of the server begins with its start or its promotion, and may lack the last writes of the life before. So it begins
+-- with a grace, in which the server grants no key, and holders put their leases back: see revive().
+--
+-- `life_id` is nil if the server does not tell. The writes before the time `lost_before` may be missing.
+local life_id, grace_end, lost_before
+do
+  local GRACE, GRACE_IF_EMPTY = 25e6, 3e6
+  local LONGEST_LOAD = 600 -- seconds
+
+  local about = server ~= '' and info('server') or ''
+  local run, uptime = about:match('run_id:(%x+)'), tonumber(about:match('uptime_in_seconds:(%-?%d+)') or 0)
+  local former_master = replication:match('master_replid2:0*(%x*)') or ''
+  life_id = run and run .. former_master
+  local stored = life_id and redis.pcall('HMGET', server, 'life', 'grace_end', 'lost_before', 'empty_since') or {}
+  local empty_since = tonumber(stored[4])
+  grace_end, lost_before = tonumber(stored[2]) or 0, tonumber(stored[3]) or 0
+
+  local is_news = life_id and stored[1] ~= life_id
+  if is_news then
+    -- The uptime has whole seconds. No server tells when it was promoted, or when it has finished loading its data.
+    local began = math.min(now, (math.floor(now / 1e6) - uptime + 1) * 1e6)
+    if former_master ~= '' or uptime < LONGEST_LOAD and info('errorstats'):find('LOADING', 1, true) then began = now end
+    empty_since = nil
+    if former_master == '' and not stored[1] then
+      grace_end, empty_since = began + GRACE_IF_EMPTY, began
+    elseif former_master ~= '' or not info('persistence'):find('aof_enabled:1', 1, true) then
+      grace_end, lost_before = began + GRACE, began
+    end
+  end
+  -- An empty server looks like a new one, until a client has known another life.
+  if empty_since and known_life ~= '' and known_life ~= life_id then
+    is_news, grace_end, lost_before, empty_since = true, empty_since + GRACE, empty_since, nil
+  end
+  -- A mere question leaves no trace, unless the grace counts from it.
+  if is_news and (op ~= 'server' or lost_before > 0) then
+    local written = redis.pcall('HSET', server, 'life', life_id, 'grace_end', int(grace_end), 'lost_before',
+      int(lost_before), 'empty_since', empty_since and int(empty_since) or '')
+    -- A grace that begins anew with each request would never end.
+    if type(written) == 'table' and former_master ~= '' then grace_end, lost_before = 0, 0 end
+  end
+  -- The clock may have been set back.
+  if grace_end > now + GRACE then grace_end = 0 end
+  if lost_before > now then lost_before = 0 end
+end
+local is_in_grace = now < grace_end
+
+if op == 'server' then return {'server', is_in_grace and 1 or 0, int(lost_before)} end
 
 -- A node of a ring grants keys, and changes free ones, only for callers that have the node list for which it is open. Callers with
 -- another list may still change any lease that this node has. For a lease that it does not have, it answers with its own
@@ -91,6 +152,7 @@ if ring then
     local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'set' or op == 'forget' or op == 'remove'
       or op == 'delete'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
+    if op == 'revive' and known then return {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
 end
@@ -204,6 +266,12 @@ end
 -- Returns whether the key stays until a user forgets it.
 local function is_kept() return fields.schedule ~= nil or fields.sequence ~= nil end
 
+-- Returns until when runs with --once-per need the `success` in a record, or 0.
+local function needed_until(success)
+  local period = success and success:match('once_per_ms\\":(%d+)')
+  return period and tonumber(cjson.decode(success).at) + period * 1000 or 0
+end
+
 -- Returns for how many seconds a key is kept that has just become free. `values` are the fields of its record.
 --
 -- A pause is no use of a key, so after one the time counts from the last run. A key that was taken out of a pause needs its
@@ -282,6 +350,9 @@ local function is_success(ending)
   local done = ending and cjson.decode(ending)
   return done and done.exit == 0 and not done.stopped and not done.also
 end
+
+-- Returns whether the key is the entry of a host of `dlock cron`. Its leases exclude no client.
+local function is_entry_of_host() return key:find('^dlock:alarm:0%d+$') end
 
 local function is_scheduled(hold) return hold.info:find('"scheduled":', 1, true) end
 
@@ -707,7 +778,9 @@ do
   -- Removes ended levels and holds, waiters that did not take an offer in time, and waiters without a sign of life.
   --
   -- Keeps the caller in the queue: its call is a sign of life, and it can still take an offer that it was slow to take.
+  -- In the grace, the times may be those of an old snapshot, and no waiter can take an offer.
   function prune(caller)
+    if is_in_grace then return end
     local at = 1
     while at <= #holds do
       local hold = holds[at]
@@ -806,6 +879,7 @@ do
     local last, values = tonumber(signs[2] or 0), {}
     for at = 1, #found, 2 do
       values[found[at]] = found[at + 1]
+      if found[at] == 'success' then last = math.max(last, needed_until(found[at + 1])) end
       if found[at] == 'layout' and tonumber(found[at + 1]) > LAYOUT then return end
       if found[at]:sub(1, 2) == 'h:' then
         local is_read, hold = pcall(cjson.decode, found[at + 1])
@@ -1034,6 +1108,10 @@ do
       changed['h:' .. hold.lease] = hold
       return granted(hold, ask.level)
     end
+    if is_in_grace and not hold and not is_entry_of_host() then
+      if ask.good_for ~= '0' then call('ZADD', life, 'XX', later(ask.good_for), ask.lease) end
+      return {'grace'}
+    end
     if ask.level ~= ask.lease and not ask.again then return enter_again(ask) end
     -- The first level has ended, but other levels or the cooling go on. This is a late duplicate of the first request.
     if hold then return {'refused', 'lost'} end
@@ -1072,7 +1150,7 @@ end
 
 -- Renew and release -----------------------------------------------------------------------------------------
 
-local renew, release, withdraw
+local renew, revive, release, withdraw
 do
   -- Extends a level. Never shortens it, and never revives a level that has ended.
   function renew(id, ttl)
@@ -1082,6 +1160,74 @@ do
     level['until'] = int(math.max(tonumber(level['until']), now + tonumber(ttl)))
     changed['h:' .. hold.lease] = hold
     return {'until', level['until']}
+  end
+
+  -- Returns whether the history shows that a hold was released or unlocked.
+  local function has_ended(hold)
+    local texts = call('LRANGE', events, 0, -1)
+    for _, text in ipairs(cjson.decode(fields.interventions or '[]')) do texts[#texts + 1] = text end
+    for _, text in ipairs(texts) do
+      local past = cjson.decode(text)
+      local is_end = past.kind == 'released' or past.kind == 'revoked' or past.kind == 'evicted'
+      if is_end and past.fence == hold.fence then return true end
+    end
+  end
+
+  -- Returns whether two holds cannot have had the key at the same time.
+  local function exclude(one, other)
+    if one.pause or other.pause or one.mode == 'shared' and other.mode == 'shared' then return false end
+    return type(one.mode) ~= 'table' or type(other.mode) ~= 'table' or one.slot == other.slot
+  end
+
+  -- Adds a hold without levels. Returns false if another holder has had the key since its grant.
+  local function put_back(hold)
+    local token = tonumber(hold.fence)
+    if has_ended(hold) or hold.mode == 'exclusive' and fence > token then return false end
+    for _, other in ipairs(holds) do
+      -- A holder with a lower token had ended before this grant, and only the old data has revived it.
+      if exclude(hold, other) and not (is_in_grace and tonumber(other.fence) < token) then return false end
+    end
+    for at = #holds, 1, -1 do
+      local other = holds[at]
+      if exclude(hold, other) then
+        finish(at)
+        if #other.levels > 0 then count_end(other, now) end
+      end
+    end
+    fence = hold.mode == 'exclusive' and token or math.max(fence, token)
+    leave_queue(hold.lease)
+    local terms = terms_of(hold.info)
+    holds[#holds + 1] = hold
+    if terms.owner and terms.ttl_ms then note_owner(terms.owner, hold.fence) end
+    if terms.sequence and not terms.tentative then apply_terms(hold.lease, terms) end
+    count('grants')
+    noted[#noted + 1] = event('granted', hold, hold.granted_at - hold.asked_at, nil, nil, tonumber(hold.granted_at))
+    return true
+  end
+
+  -- Stores a level again that an earlier life of the server has granted. `text` is its hold, as the caller has last seen it.
+  --
+  -- Each process revives its own level. That of a script has no process, so the runs inside it revive it.
+  function revive(id, ttl, lease, text)
+    local hold, former = find(lease), cjson.decode(text)
+    local levels = former.levels
+    if not hold then
+      hold, former.lease, former.levels = former, lease, {}
+      if not put_back(hold) then return {'not yours'} end
+    elseif #hold.levels == 0 or id == lease and hold.ending then
+      return {'not yours'}
+    end
+    for _, level in ipairs(levels) do
+      local is_of_script = level.id == lease and former.entered and not hold.ending
+      if (level.id == id or is_of_script) and not find_level(level.id) then
+        level.ticket = next_ticket()
+        table.insert(hold.levels, level.id == lease and 1 or #hold.levels + 1, level)
+        if level.step then fence = math.max(fence, tonumber(level.step.fence)) end
+      end
+    end
+    if former.entered and not hold.attended then hold.attended, hold.entered = true, true end
+    changed['h:' .. lease] = hold
+    return renew(id, ttl)
   end
 
   -- Notes how a level has ended, as in src/model/past.rs. Returns the event for the end of its lease, and its ending.
@@ -1292,8 +1438,7 @@ do
   -- While leases may live that one node list agreed to, the voter does not vote for another list: majorities of two lists
   -- may have no node in common.
   function note_tenure(ttl, list)
-    -- The entry of a host excludes no client, so it must not keep a restarted voter from voting.
-    if key:find('^dlock:alarm:0%d+$') then ttl = 0 end
+    if is_entry_of_host() then ttl = 0 end
     local known, longest = {}, 0
     local all = call('HGETALL', node)
     for at = 1, #all, 2 do known[all[at]] = all[at + 1] end
@@ -1303,6 +1448,7 @@ do
     if list then
       call('HSET', node, 'list', list, 'listed', int(math.max(known.list == list and listed or 0, now + ttl)))
     end
+    -- A voter cannot do without this right.
     local run = call('INFO', 'server'):match('run_id:(%x+)')
     if known.run ~= run then
       local state = known.run and 'restarted' or 'new'
@@ -1389,6 +1535,13 @@ do
   end
 end
 
+-- Adds the life of the server to an answer, and what the holder of the level `id` needs to revive it in a later life.
+local function with_life(answer, id)
+  if not life_id then return answer end
+  local hold = (answer[1] == 'granted' or answer[1] == 'until') and find_level(id)
+  return {'life', answer, life_id, hold and hold.lease or '', hold and encode(hold) or ''}
+end
+
 -- Carry out the operation -----------------------------------------------------------------------------------
 
 -- A server that is out of memory lets a script continue if its first write needed no memory. So existing leases can
@@ -1397,10 +1550,10 @@ if op ~= 'acquire' and #raw > 0 then volatile = may_expire(record) end
 
 if not queue then
   local _, _, level = find_level(ARGV[4])
-  if level and not is_before(level['until']) then return {'not yours'} end
+  if level and not is_before(level['until']) and not is_in_grace then return {'not yours'} end
   local answer = renew(ARGV[4], ARGV[5])
   write_changes(true)
-  return answer
+  return with_life(answer, ARGV[4])
 end
 
 if op == 'schedule' then return set_schedule(ARGV[4]) end
@@ -1421,6 +1574,7 @@ else
   if node and op == 'renew' then note_tenure(tonumber(ARGV[5])) end
   prune(nil)
   if op == 'renew' then answer = renew(ARGV[4], ARGV[5]) end
+  if op == 'revive' then answer = revive(unpack(ARGV, 4)) end
   if op == 'release' then
     if fields.removed then note_removal(ARGV[4]) end
     if ARGV[5] == '' then take_back(ARGV[4]) end
@@ -1445,7 +1599,7 @@ local still = {}
 for _, lease in ipairs(fit) do
   still[lease] = true
   -- If the clock was set back, the offer must not last longer.
-  local since = math.min(offered[lease] or now, now)
+  local since = is_in_grace and grace_end or math.min(offered[lease] or now, now)
   if offered[lease] ~= since then
     if not offered[lease] then tell(lease, 'turn') end
     offered[lease] = since
@@ -1497,7 +1651,8 @@ if last_ticket ~= tonumber(fields.last_ticket or 0) then changed.last_ticket = i
 for what, value in pairs(counts) do changed[what] = int(value) end
 
 -- A voter keeps the fence of a free key, too. Proposed fences come from the clocks of callers, which differ.
-local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or is_kept()
+local needed = needed_until(changed.success or fields.success)
+local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or is_kept() or now < needed
 local last = int(last_end())
 
 -- Each node of a ring or a cluster has the id of the store. These copies are not listed, so a change of a ring's nodes
@@ -1517,7 +1672,7 @@ if is_listed and (answer[1] == 'granted' or answer[1] == 'until' or answer[1] ==
   call('EXPIRE', index, KEPT)
 end
 if is_listed and (volatile or #gone > 0 or next(changed)) then
-  if stays then call('ZADD', in_use, is_kept() and '+inf' or last, key) else call('ZREM', in_use, key) end
+  if stays then call('ZADD', in_use, is_kept() and '+inf' or int(math.max(last, needed)), key) else call('ZREM', in_use, key) end
 end
 if answer[1] == 'granted' then retire() end
 if #noted > 0 then
@@ -1534,4 +1689,4 @@ end
 -- Notifies observers. An error is ignored: a user that may not publish still holds the key.
 redis.pcall('PUBLISH', changes, key)
 if tenure then return {'vote', answer, unpack(tenure)} end
-return answer
+return with_life(answer, caller or ARGV[4])

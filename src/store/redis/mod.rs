@@ -12,6 +12,7 @@ mod edit;
 mod error;
 mod fan_out;
 mod job;
+mod life;
 mod names;
 mod pool;
 pub(super) mod quorum;
@@ -40,14 +41,15 @@ use redis::{Cmd, Value};
 use serde_json::json;
 
 use self::error::RequestError;
+use self::life::Lives;
 use self::pool::RequestOptions;
 use self::reply::{Reply, accepted};
 use self::router::Router;
 use self::script::micros;
 use self::wait::QueuePosition;
 use super::{
-    Admin, Capabilities, Connections, Cx, Edit, Edited, Inspected, Observer, Page, Query, Renewal, Scope, SetupOutcome,
-    Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
+    Admin, Capabilities, Connections, Cx, Edit, Edited, Inspected, Observer, Page, Query, Recovery, Renewal, Scope,
+    SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor, lock,
 };
 use crate::model::{AcquireRequest, CommandExit, Decision, Key, LevelId, Record, Released, Timestamp};
 use crate::os::clock::BootInstant;
@@ -70,6 +72,7 @@ pub struct RedisStore {
     waiter_timeout: Mutex<Duration>,
     /// The queue positions of this process's waiters, from the server's last replies.
     positions: Mutex<HashMap<LevelId, QueuePosition>>,
+    lives: Mutex<Lives>,
     /// The server's clock in its last reply, and the local time of that reply.
     last_clock: Mutex<Option<(Timestamp, BootInstant)>>,
     /// The time that tests use instead of the server's clock.
@@ -96,6 +99,7 @@ impl RedisStore {
             must_ask_role: AtomicBool::new(false),
             waiter_timeout: Mutex::new(wait::WAITER_TIMEOUT),
             positions: Mutex::default(),
+            lives: Mutex::default(),
             last_clock: Mutex::default(),
             test_clock: Mutex::default(),
         }
@@ -171,6 +175,10 @@ impl Connections for RedisStore {
         self.router.pool.is_connecting()
     }
 
+    fn recovery(&self, cx: Cx, key: Option<&Key>) -> Result<Recovery, StoreError> {
+        self.read_recovery(cx, key).map_err(|failure| self.store_error(failure).before_anything())
+    }
+
     fn shard_of(&self, key: &Key) -> Option<String> {
         self.router.cluster()?.server_of(self.slot(key)).ok().map(|server| self.address.name_of(&server))
     }
@@ -188,7 +196,8 @@ impl Store for RedisStore {
     fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
         let counts_from = BootInstant::now();
         let args = [&*level.secret(), &micros(ttl)];
-        let reply = self.run_script_with(self.durable(cx), key, "renew", &args);
+        let reply = self.run_on_level(self.durable(cx), key, level, "renew", &args);
+        reply.iter().for_each(|reply| self.note_level(level, reply, counts_from, ttl));
         let result = reply.and_then(|reply| reply.read(Reply::renewed)).map_err(|failure| self.store_error(failure))?;
         Ok(Renewal { result, counts_from })
     }
@@ -200,12 +209,13 @@ impl Store for RedisStore {
         let options = RequestOptions { may_repeat: false, replicas, ..self.options(cx) };
         let exit = exit.map_or_else(String::new, |exit| json!(exit).to_string());
         let args = [&*level.secret(), &exit, pauses_seen];
-        let reply = self.run_script_with(options, key, "release", &args);
+        let reply = self.run_on_level(options, key, level, "release", &args);
         // Do this after the release, which records the exit status. This only ends what a late request may still be
         // granted.
         self.cancel_unanswered(key, level, "release");
         let reply = reply.map_err(|failure| self.store_error(failure))?;
         lock(&self.positions).remove(&level);
+        self.forget_level(level);
         reply.read(Reply::released).map_err(|failure| self.store_error(failure))
     }
 

@@ -48,6 +48,11 @@ impl RedisStore {
         self.slot_part_name(slot, "in_use")
     }
 
+    /// Returns the name of the hash in which a server notes its present life. `home` is its lowest slot.
+    pub(super) fn server_name(&self, home: u16) -> String {
+        self.slot_part_name(home, "server")
+    }
+
     /// Returns the name of a part that all keys of a slot share.
     fn slot_part_name(&self, slot: u16, part: &str) -> String {
         if self.router.cluster().is_some() {

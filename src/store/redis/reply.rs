@@ -7,6 +7,7 @@ use redis::Value;
 
 use super::address::Endpoint;
 use super::error::{RequestError, ServerError};
+use super::life::Life;
 use super::record::parse_holder;
 use super::ring::Membership;
 use crate::model::{
@@ -20,6 +21,7 @@ pub(super) struct Reply(Vec<Value>);
 pub(super) struct ScriptReply {
     pub(super) reply: Reply,
     pub(super) server: Endpoint,
+    pub(super) life: Option<Life>,
 }
 
 impl ScriptReply {
@@ -123,6 +125,7 @@ impl Reply {
                 clock = Some(Timestamp::from_micros(self.number(2)?));
                 Decision::Busy { holders: self.holders(3)?, waiting: self.count(1)? }
             }
+            "grace" => return Err(RequestError::Server(ServerError::Grace)),
             "refused" if self.text(1)? == "lost" => {
                 self.obstacle()?.map_or(Decision::Refused(Refusal::Lost), Decision::Obstructed)
             }
@@ -214,6 +217,9 @@ impl Reply {
 /// the start or the end of a job.
 pub(super) fn must_persist(reply: &Value) -> bool {
     let Value::Array(parts) = reply else { return false };
+    if let Some(answer) = Life::answer_in(parts) {
+        return must_persist(answer);
+    }
     matches!(
         parts.first().and_then(text),
         Some("granted" | "until" | "queued" | "freed" | "left" | "cooling" | "removed" | "noted")

@@ -177,6 +177,23 @@ impl Router {
         }
     }
 
+    /// Returns the *home* of the server that has a slot: its lowest slot, in which it keeps facts about itself.
+    pub(super) fn home_of(&self, slot: u16, until: BootInstant) -> Result<u16, RequestError> {
+        self.cluster().map_or(Ok(()), |map| self.ensure_known(map, until))?;
+        Ok(self.known_home_of(slot))
+    }
+
+    /// Does the same without a request.
+    pub(super) fn known_home_of(&self, slot: u16) -> u16 {
+        self.cluster().map_or(0, |map| map.home_of(slot))
+    }
+
+    /// Returns the homes of all servers.
+    pub(super) fn homes(&self, until: BootInstant) -> Result<Vec<u16>, RequestError> {
+        let Some(map) = self.cluster() else { return Ok(vec![0]) };
+        self.ensure_known(map, until).map(|()| map.homes())
+    }
+
     /// Updates the topology after a server failed or refused a command. Returns the redirection in its reply, if any.
     pub(super) fn update_route(
         &self,

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use redis::cmd;
+use redis::{Cmd, cmd};
 
 use super::RedisStore;
 use super::cluster::RoutedCommand;
 use super::error::RequestError;
+use super::life::Life;
 use super::pool::RequestOptions;
 use super::reply::{Reply, ScriptReply, lacks_script};
 use crate::model::{Key, LevelId};
@@ -18,7 +19,7 @@ const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-const LOCK_SCRIPT_SHA1: &str = "028944acc6335e13078ead7a8721449a93473174";
+const LOCK_SCRIPT_SHA1: &str = "4d3d8a989d76dbe893cdfbabaf0b18281350d516";
 
 impl RedisStore {
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.
@@ -35,14 +36,22 @@ impl RedisStore {
         }
         parts.extend(self.ring_stamp.as_ref().map(|_| self.ring_name()));
         let stamped = self.ring_stamp.as_ref().map_or_else(|| op.to_owned(), |stamp| format!("{op} {stamp}"));
+        // Lists read thousands of records, and need not ask for the life of the server each time.
+        let life = if op == "look" { Default::default() } else { self.life_arguments(self.router.known_home_of(slot)) };
         let command = |parts: &[String]| {
-            let mut command = cmd(eval);
-            command.arg(if eval == "EVAL" { LOCK_SCRIPT } else { LOCK_SCRIPT_SHA1 }).arg(parts.len()).arg(parts);
-            command.arg(&stamped).arg(&clock).arg(key.as_str()).arg(args);
+            let mut command = script_command(eval);
+            command.arg(parts.len()).arg(parts).arg(&stamped).arg(&clock).arg(key.as_str()).arg(args).arg(&life);
             command
         };
         let record_only = ["renew", "look"].contains(&op) && self.router.cluster().is_some();
         RoutedCommand { slot, command: command(&parts), record_only: record_only.then(|| command(&parts[..1])) }
+    }
+
+    /// Returns the request that asks for the life of the server with this `home` slot.
+    pub(super) fn server_request(&self, eval: &str, home: u16) -> RoutedCommand {
+        let mut command = script_command(eval);
+        command.arg(1).arg(self.server_name(home)).arg(&["server", "", ""]).arg(&self.life_arguments(home));
+        RoutedCommand::new(home, command)
     }
 
     /// Returns the options of a write that counts only once the replicas of the URL have it.
@@ -63,13 +72,25 @@ impl RedisStore {
         op: &str,
         args: &[&str],
     ) -> Result<ScriptReply, RequestError> {
-        let (mut reply, mut server) = self.router.ask(&self.script_request("EVALSHA", key, op, args), options)?;
+        let home = self.router.home_of(self.slot(key), options.until)?;
+        let reply = self.send_script(options, |eval| self.script_request(eval, key, op, args))?;
+        reply.life.iter().for_each(|life| self.note_life(home, life));
+        Ok(reply)
+    }
+
+    /// Sends the `request` for `EVALSHA`, and that for `EVAL` if the server lacks the script.
+    pub(super) fn send_script(
+        &self,
+        options: RequestOptions,
+        request: impl Fn(&str) -> RoutedCommand,
+    ) -> Result<ScriptReply, RequestError> {
+        let (mut reply, mut server) = self.router.ask(&request("EVALSHA"), options)?;
         if lacks_script(&reply) {
-            let options = RequestOptions { may_repeat: false, ..options };
-            (reply, server) = self.router.ask(&self.script_request("EVAL", key, op, args), options)?;
+            (reply, server) = self.router.ask(&request("EVAL"), RequestOptions { may_repeat: false, ..options })?;
         }
+        let (reply, life) = Life::split(reply);
         let reply = Reply::read(reply).map_err(|failure| failure.at_server(&server))?;
-        Ok(ScriptReply { reply, server })
+        Ok(ScriptReply { reply, server, life })
     }
 
     /// Cancels the requests of this level that got no answer.
@@ -81,6 +102,10 @@ impl RedisStore {
             connection.send_and_close(&release.command);
         }
     }
+}
+
+fn script_command(eval: &str) -> Cmd {
+    cmd(eval).arg(if eval == "EVAL" { LOCK_SCRIPT } else { LOCK_SCRIPT_SHA1 }).take()
 }
 
 /// Returns a duration in microseconds as text, since Lua would round the number.

@@ -145,6 +145,7 @@ impl RedisStore {
         let (sent, limit) = (BootInstant::now(), *lock(&self.waiter_timeout));
         let reply = self.request_key(key, request, if waits { within.min(limit) } else { within });
         let heard = BootInstant::now();
+        reply.iter().for_each(|reply| self.note_level(request.level, reply, sent, request.ttl.unwrap_or_default()));
         *lock(&self.waiter_timeout) = match &reply {
             Ok(_) => WAITER_TIMEOUT.max(heard.since(sent) * 2),
             Err(failure) if failure.is_timeout() => within.min(limit).max(WAITER_TIMEOUT) * 3 / 2,

@@ -33,7 +33,7 @@ const KEYS_PER_SCAN: usize = 1000;
 const MAX_SCANS: usize = 5;
 
 /// The parts that a store has once, or once for each slot of a cluster.
-const STORE_PARTS: [&str; 4] = ["index", "in_use", "node", "ring"];
+const STORE_PARTS: [&str; 5] = ["index", "in_use", "node", "ring", "server"];
 
 /// The parts that a store has for each key, besides the lists `wake:…`.
 const KEY_PARTS: [&str; 5] = ["record", "queue", "waiters", "life", "events"];

@@ -30,8 +30,8 @@ use crate::os::clock::BootInstant;
 use crate::store::diagnosis::Diagnosis;
 use crate::store::redis::fan_out::fan_out;
 use crate::store::{
-    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Renewal,
-    Scope, SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor,
+    Address, Admin, Capabilities, Connections, Cx, Edit, Edited, ErrorKind, Inspected, Observer, Page, Query, Recovery,
+    Renewal, Scope, SetupOutcome, Store, StoreError, StoreInfo, StoreUrl, WaitFor,
 };
 
 /// What an unreachable node means for locks.
@@ -246,6 +246,14 @@ impl Connections for Ring {
 
     fn reconnect(&self) {
         self.nodes.iter().for_each(|node| node.connections().reconnect());
+    }
+
+    fn recovery(&self, cx: Cx, key: Option<&Key>) -> Result<Recovery, StoreError> {
+        if let Some(key) = key {
+            return self.node_of(key).connections().recovery(cx, Some(key));
+        }
+        let answers = self.ask_all(|node| node.connections().recovery(cx, None))?;
+        answers.into_iter().try_fold(Recovery::default(), |all, one| Ok(all.and(one?)))
     }
 
     fn shard_of(&self, key: &Key) -> Option<String> {
