@@ -64,6 +64,11 @@ struct Monitored {
     storage: Option<(u64, u64)>,
 }
 
+/// The consequence of late syncs. Source: "Jepsen: NATS 2.12.1", and issue 7567 of nats-server.
+const POWER_FAILURE: &str = "a power failure of one machine can lose the most recent locks, even with three replicas: \
+                             other clients can then acquire these keys while the old holders still run";
+const SYNC_ALWAYS: &str = "set 'sync_interval: always' in the jetstream settings of each server";
+
 type Check = fn(&Facts) -> Option<Finding>;
 
 const CHECKS: [Check; 12] = [
@@ -318,22 +323,10 @@ fn syncs_late(facts: &Facts) -> Option<Finding> {
     let interval = facts.monitored.sync_interval.filter(|interval| *interval > 0).map(Duration::from_nanos)?;
     let problem =
         format!("the server syncs its writes to the disk only every {}", humantime::format_duration(interval));
-    (facts.stream.is_some() && writes_files(facts)).then(|| match facts.replicas() {
-        Some(1) => Finding::warning(
-            FindingId::LateSync,
-            problem,
-            "a power failure can lose the most recent locks: other clients can then acquire these keys while the old \
-             holders still run",
-            "set 'sync_interval: always' in the jetstream settings of the server, or use three replicas",
-        ),
-        _ => Finding::note(
-            FindingId::LateSync,
-            problem,
-            "a power failure of most machines with a copy can lose the most recent locks: other clients can then \
-             acquire these keys while the old holders still run",
-            "set 'sync_interval: always' in the jetstream settings of the servers, or keep them in separate places",
-        ),
-    })
+    // With several copies, a further server has to be away at that time.
+    let finding = if facts.replicas() == Some(1) { Finding::warning } else { Finding::note };
+    (facts.stream.is_some() && writes_files(facts))
+        .then(|| finding(FindingId::LateSync, problem, POWER_FAILURE, SYNC_ALWAYS))
 }
 
 fn writes_late(facts: &Facts) -> Option<Finding> {
@@ -369,9 +362,8 @@ fn may_sync_late(facts: &Facts) -> Option<Finding> {
         Finding::note(
             FindingId::UnknownSync,
             "the 'sync_interval' of the server is unknown; by default, it syncs its writes to the disk every 2 minutes",
-            "a power failure of all machines with a copy can lose the most recent locks: other clients can then \
-             acquire these keys while the old holders still run",
-            "set 'sync_interval: always' in the jetstream settings of the server",
+            POWER_FAILURE,
+            SYNC_ALWAYS,
         )
     })
 }

@@ -67,6 +67,11 @@ impl ApiError {
         self.err_code == 10113
     }
 
+    /// Returns whether a new stream was refused for lack of servers, of room, or of a limit for its number of replicas.
+    pub(super) fn may_allow_fewer_replicas(&self) -> bool {
+        [10005, 10023, 10074, 10120].contains(&self.err_code) || JETSTREAM_FULL.contains(&self.err_code)
+    }
+
     /// Returns whether the stream does not exist.
     pub(super) fn is_missing_stream(&self) -> bool {
         self.err_code == 10059

@@ -22,6 +22,9 @@ const MAX_PEER_SILENCE: Duration = Duration::from_secs(3);
 /// The maximum size of a new bucket in an account that demands one, in bytes. It is reserved on the server.
 const DEMANDED_SIZE: u64 = 64 << 20;
 
+/// The number of copies of a new bucket in a cluster that has enough servers.
+const USUAL_REPLICAS: u32 = 3;
+
 /// The reply of JetStream to a request for a stream's properties.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -232,13 +235,21 @@ pub(super) fn parse_info(info: &[u8], address: &Address) -> Result<Option<Stream
 
 /// Creates the bucket if it does not exist.
 pub(super) fn create(connection: &mut Connection, address: &Address, until: BootInstant) -> Result<(), RequestError> {
-    let mut settings = settings(&address.bucket);
-    let error = match create_with(connection, &address.bucket, &settings, until)? {
-        Some(error) if error.needs_size() => {
-            settings["max_bytes"] = DEMANDED_SIZE.into();
-            create_with(connection, &address.bucket, &settings, until)?
+    let (bucket, mut settings) = (&address.bucket, settings(&address.bucket));
+    let may_choose = bucket.replicas.is_none() && (connection.info.cluster.is_some() || bucket.domain.is_some());
+    if may_choose {
+        settings["num_replicas"] = USUAL_REPLICAS.into();
+    }
+    let error = loop {
+        match create_with(connection, bucket, &settings, until)? {
+            Some(error) if error.needs_size() && settings["max_bytes"] != DEMANDED_SIZE => {
+                settings["max_bytes"] = DEMANDED_SIZE.into();
+            }
+            Some(error) if may_choose && error.may_allow_fewer_replicas() && settings["num_replicas"] != 1 => {
+                settings["num_replicas"] = 1.into();
+            }
+            error => break error,
         }
-        error => error,
     };
     let Some(error) = error else { return Ok(()) };
     // If another client creates the bucket at the same time, the server may take that one for an obstacle.
