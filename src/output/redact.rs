@@ -23,7 +23,7 @@ static WORDS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 const REPLACEMENT: &str = "(hidden)";
 
 /// The names of secret values, as in `password=…`.
-const SECRET_NAMES: [&str; 3] = ["password", "passwd", "pwd"];
+const SECRET_NAMES: [&str; 6] = ["password", "passwd", "pwd", "client_secret", "scram_client_key", "scram_server_key"];
 
 /// The most secrets that are told apart in one text. They may overlap, so each can be as long as the text.
 const MAX_SECRETS: usize = 100;

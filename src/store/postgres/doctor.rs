@@ -73,12 +73,11 @@ struct Facts {
 
 type Check = fn(&Facts) -> Option<Finding>;
 
-const CHECKS: [Check; 16] = [
+const CHECKS: [Check; 15] = [
     is_old,
     is_new,
     is_a_standby,
     is_a_subscriber,
-    loses_commits,
     trusts_its_disk,
     fails_over_without_locks,
     has_no_room,
@@ -198,18 +197,6 @@ fn is_a_subscriber(facts: &Facts) -> Option<Finding> {
             format!("a subscription copies table '{}' from another server", facts.prefix),
             "clients of that server do not see the locks that are taken here, and such a lock can stop the replication",
             "name the publisher in the URL, or drop the subscription if this server has replaced it",
-        )
-    })
-}
-
-fn loses_commits(facts: &Facts) -> Option<Finding> {
-    (facts.setting("synchronous_commit") == "off").then(|| {
-        Finding::warning(
-            FindingId::LateCommit,
-            "synchronous_commit is 'off': commits reach the disk up to a second later",
-            "a crash of the server can lose the most recent locks: other clients can then acquire these keys while the \
-             old holders still run",
-            "run 'ALTER ROLE … SET synchronous_commit = on' for the user of dlock",
         )
     })
 }

@@ -34,8 +34,11 @@ pub(super) const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE
 
 /// Sets the limits of a transaction in milliseconds: for the wait for a row, for a statement, and for the time between
 /// statements. The last one limits how long a frozen client blocks others. Only a warning tells of a commit that no standby has.
+///
+/// A lock must survive a crash, so the commit waits for the disk also on a server where others do not.
 pub(super) const LIMITS: &str = "SELECT set_config('lock_timeout', $1, true), set_config('statement_timeout', $2, true), \
-     set_config('idle_in_transaction_session_timeout', $3, true), set_config('client_min_messages', 'warning', true)";
+     set_config('idle_in_transaction_session_timeout', $3, true), set_config('client_min_messages', 'warning', true), \
+     CASE current_setting('synchronous_commit') WHEN 'off' THEN set_config('synchronous_commit', 'local', true) END";
 
 /// Takes an advisory lock, so that only one client at a time creates tables. The number is dlock's own.
 const CREATION_LOCK: &str = "SELECT pg_advisory_xact_lock(431350379371)";

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use nix::unistd::{User, geteuid};
 
 /// The parameters that dlock uses, and the environment variables that stand for them.
-pub(in crate::store) const USED: [(&str, &str); 27] = [
+pub(in crate::store) const USED: [(&str, &str); 28] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
     ("port", "PGPORT"),
@@ -27,6 +27,7 @@ pub(in crate::store) const USED: [(&str, &str); 27] = [
     ("sslsni", "PGSSLSNI"),
     ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
     ("ssl_max_protocol_version", "PGSSLMAXPROTOCOLVERSION"),
+    ("min_protocol_version", "PGMINPROTOCOLVERSION"),
     ("gssencmode", "PGGSSENCMODE"),
     ("requirepeer", "PGREQUIREPEER"),
     ("require_auth", "PGREQUIREAUTH"),
@@ -39,8 +40,9 @@ pub(in crate::store) const USED: [(&str, &str); 27] = [
 
 /// Parameters of libpq that have no effect here.
 ///
-/// dlock limits its waits and watches its connections itself, and it does not use GSSAPI.
-const IGNORED: [&str; 13] = [
+/// dlock limits its waits and watches its connections itself, speaks the oldest protocol, logs no keys of TLS, and logs in
+/// neither with GSSAPI, nor with OAuth, nor with keys in place of a password.
+const IGNORED: [&str; 21] = [
     "connect_timeout",
     "keepalives",
     "keepalives_idle",
@@ -54,6 +56,14 @@ const IGNORED: [&str; 13] = [
     "krbsrvname",
     "gsslib",
     "gssdelegation",
+    "max_protocol_version",
+    "sslkeylogfile",
+    "oauth_issuer",
+    "oauth_client_id",
+    "oauth_client_secret",
+    "oauth_scope",
+    "scram_client_key",
+    "scram_server_key",
 ];
 
 /// A function that returns the value of an environment variable, which may be empty.

@@ -18,12 +18,13 @@ use crate::store::net::x509::Certificate;
 use crate::store::postgres::parameters::Parameters;
 
 /// The methods as `require_auth` names them.
-const METHODS: [(&str, Option<Method>); 6] = [
+const METHODS: [(&str, Option<Method>); 7] = [
     ("password", Some(Method::Password)),
     ("md5", Some(Method::Md5)),
     ("gss", Some(Method::Gss)),
     ("sspi", Some(Method::Sspi)),
     ("scram-sha-256", Some(Method::Scram)),
+    ("oauth", Some(Method::OAuth)),
     ("none", None),
 ];
 
@@ -113,6 +114,7 @@ pub(in crate::store) enum Method {
     Md5,
     Gss,
     Sspi,
+    OAuth,
     Scram,
 }
 
@@ -128,6 +130,10 @@ impl Security {
                 "dlock cannot encrypt with GSSAPI, which 'gssencmode=require' demands; use 'sslmode=verify-full'"
                     .into(),
             );
+        }
+        if parameters.choose("min_protocol_version", &[("3.0", false), ("3.2", true), ("latest", true)])? == Some(true)
+        {
+            return Err("dlock speaks version 3.0 of the protocol; add '?min_protocol_version=3.0' to the URL".into());
         }
         let certificates = Certificates::of(parameters, environment)?;
         let is_system = certificates.authorities == Authorities::System;
@@ -278,7 +284,7 @@ impl Methods {
                 Some(method) => named.push(method),
                 None => {
                     return Err(
-                        "'require_auth' must be a list of password, md5, gss, sspi, scram-sha-256 and none, without \
+                        "'require_auth' must be a list of password, md5, gss, sspi, scram-sha-256, oauth and none, without \
                                 blanks and repetitions, and with a '!' before each name or before no name"
                             .into(),
                     );
