@@ -12,6 +12,9 @@ use crate::store::directory::doctor::{KeyEntry, check_file_system, check_rights,
 /// The setting by which newer Linux clients ask for delegations of directories.
 const DIRECTORY_DELEGATIONS: &str = "/sys/module/nfsv4/parameters/directory_delegations";
 
+/// How long clients of NFS 4 wait after a restart of a server with the defaults of Linux.
+const GRACE_PERIOD: Duration = Duration::from_secs(105);
+
 /// Returns the diagnosis of a store whose holders survive a `silence` of this length.
 pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
@@ -43,16 +46,17 @@ pub(super) fn diagnose(address: &NfsAddress, facts: &Facts, silence: Duration) -
         "such a server can lose confirmed writes in a crash, and two jobs can then hold the same key",
         "check that 'exportfs -v' on the server shows 'sync'",
     ));
-    diagnosis.findings.push(Finding::note(
-        FindingId::GracePeriod,
-        "dlock cannot see the grace period of the server, in which clients of NFS 4 wait after a restart",
-        format!(
-            "with the defaults of Linux, clients wait up to 105s, and a job with this ttl survives {}s",
-            silence.as_secs()
-        ),
-        "use '--ttl 3m' to outlast the grace period, and more to outlast a reboot; a job survives an outage of nearly \
-         two thirds of its ttl",
-    ));
+    if silence < GRACE_PERIOD {
+        diagnosis.findings.push(Finding::note(
+            FindingId::GracePeriod,
+            format!("a job with this ttl survives an outage of {}s", silence.as_secs()),
+            format!(
+                "after a restart of a Linux server, clients of NFS 4 wait up to {}s, and dlock stops the command",
+                GRACE_PERIOD.as_secs()
+            ),
+            "remove 'ttl' from the config file: the default outlasts that grace period",
+        ));
+    }
     diagnosis
 }
 

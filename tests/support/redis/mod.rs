@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
+use std::sync::LazyLock;
 use std::thread;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub(crate) use self::shared::{shared_cluster, shared_nodes, shared_sentinels};
 use super::address::new_prefix;
 pub(crate) use super::address::{PORT, new_host};
 use super::tcp::local_addresses;
-use super::{Running, Store, command, has, server_log, state, wait_for};
+use super::{Running, Store, command, finish, has, server_log, state, wait_for};
 use crate::support::programs::installed;
 
 /// The Redis version of Debian.
@@ -51,6 +52,7 @@ pub(crate) struct Server {
     arguments: Vec<String>,
     /// The user name and password that the test needs, if any.
     login: Option<[&'static str; 2]>,
+    has_true_uptime: bool,
     child: Child,
 }
 
@@ -142,6 +144,8 @@ pub(crate) fn on_both_with(options: &[&str], test: impl Fn(&mut Store) + Sync) {
 
 impl Server {
     /// Starts a server with additional options, and waits until it is ready.
+    ///
+    /// It reports an uptime of a minute, also after a restart. So it grants keys at once; see [`Self::keep_true_uptime`].
     pub(crate) fn start(program: &'static str, options: &[&str]) -> Self {
         Self::start_at(program, &new_host(), options)
     }
@@ -155,8 +159,8 @@ impl Server {
 
     /// Starts a server without waiting until it is ready.
     fn launch(program: &'static str, dir: TempDir, host: String, arguments: Vec<String>) -> Self {
-        let child = spawn(program, &host, &dir, &arguments);
-        Self { program, dir, host, arguments, login: None, child }
+        let child = spawn(program, &host, &dir, &arguments, false);
+        Self { program, dir, host, arguments, login: None, has_true_uptime: false, child }
     }
 
     /// Returns the URL of a store on this server.
@@ -196,9 +200,14 @@ impl Server {
         let _ = self.child.wait();
     }
 
+    /// Lets the server report its true uptime after its next restart.
+    pub(crate) fn keep_true_uptime(&mut self) {
+        self.has_true_uptime = true;
+    }
+
     /// Restarts the server at the same address, with the files that it left.
     pub(crate) fn start_again(&mut self) {
-        self.child = spawn(self.program, &self.host, &self.dir, &self.arguments);
+        self.child = spawn(self.program, &self.host, &self.dir, &self.arguments, self.has_true_uptime);
         self.await_ready();
     }
 
@@ -234,9 +243,10 @@ impl Server {
         state(self.pid().as_raw()).is_some_and(|state| !['T', 'Z', 'X'].contains(&state))
     }
 
-    /// Returns all keys of database 0, sorted.
+    /// Returns all keys of database 0, sorted. Leaves out those in which the server notes its life.
     pub(crate) fn keys(&self) -> Vec<String> {
         let mut keys: Vec<String> = self.connection().keys("*").expect("the server lists its keys");
+        keys.retain(|key| !key.split(":{").next().is_some_and(|name| name.ends_with(":server")));
         keys.sort();
         keys
     }
@@ -286,6 +296,18 @@ impl Server {
     }
 }
 
+/// The compiled `old_server.c`.
+static OLD_SERVER: LazyLock<PathBuf> = LazyLock::new(|| {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/redis/old_server.c");
+    let library = PathBuf::from(concat!(env!("CARGO_TARGET_TMPDIR"), "/old_server.so"));
+    // Servers of another run may use the present file.
+    let new = library.with_extension(std::process::id().to_string());
+    finish(command("cc").args(["-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", source, "-o"]).arg(&new))
+        .is(0, "", "");
+    std::fs::rename(new, &library).expect("the library can be replaced");
+    library
+});
+
 /// Creates a directory for a server.
 fn new_dir() -> TempDir {
     tempfile::tempdir().expect("a directory for the server")
@@ -298,10 +320,13 @@ fn arguments(host: &str, options: &[&str]) -> Vec<String> {
     own.iter().chain(options).map(ToString::to_string).collect()
 }
 
-fn spawn(program: &str, host: &str, dir: &TempDir, arguments: &[String]) -> Child {
+fn spawn(program: &str, host: &str, dir: &TempDir, arguments: &[String], has_true_uptime: bool) -> Child {
     // Without SIGXFSZ, a server at its file size limit gets an error, as on a full disk, and keeps running.
     let mut server = command("env");
     server.args(["--ignore-signal=XFSZ", program]).args(arguments).current_dir(dir.path());
+    if !has_true_uptime {
+        server.env("LD_PRELOAD", &*OLD_SERVER);
+    }
     let log = || server_log::open(dir.path(), host);
     server.stdin(Stdio::null()).stdout(log()).stderr(log());
     server.spawn().expect("the server starts")

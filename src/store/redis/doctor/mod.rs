@@ -39,10 +39,16 @@ impl RedisStore {
     fn unknown(&self, command: &str, message: &str, missing: &str) -> Finding {
         let user = self.address.access.user.as_deref().unwrap_or("default");
         let more = if self.router.cluster().is_some() { " +cluster|info +cluster|slots" } else { "" };
+        let why = if command == "info" && self.voter_stamp.is_none() {
+            "dlock cannot notice a restart or a failover that loses locks: other clients can then acquire these keys while \
+             the old holders still run"
+        } else {
+            "a setting that dlock cannot check may cause lost locks"
+        };
         Finding::warning(
             FindingId::NotTold,
             format!("the server refuses '{command}' ('{message}'), so dlock cannot check {missing}"),
-            "a setting that dlock cannot check may cause lost locks",
+            why,
             format!(
                 "run 'ACL SETUSER {user} +info +config|get{more}', or name a user with these rights in the URL; for a \
                  hosted server, see the provider's console"
@@ -67,8 +73,8 @@ fn distinct(values: impl IntoIterator<Item = String>) -> String {
 /// The `setting` has this `value`, and the master counts as dead after `detection` at the latest.
 fn is_replaced_too_late(setting: &str, value: Duration, detection: Duration, silence: Duration) -> Option<Finding> {
     let needed = detection + FAILOVER_TIME;
-    // A holder has two thirds of what the default --kill-after of 5 s leaves of its ttl, less a margin for clocks.
-    let ttl = ((needed * 31 / 20).as_secs() + 6).next_multiple_of(5);
+    // A holder loses a heartbeat of 8 s, the default --kill-after of 5 s, and 1 % of its ttl.
+    let ttl = ((needed.as_secs() + 14) * 101).div_ceil(100).next_multiple_of(5);
     (needed > silence).then(|| {
         Finding::warning(
             FindingId::LateFailover,

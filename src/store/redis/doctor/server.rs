@@ -340,11 +340,9 @@ fn evicts(info: &ServerInfo) -> Option<Finding> {
             return Finding::note(
                 FindingId::EvictsFreeKeys,
                 format!("maxmemory-policy is '{policy}': Redis may evict the records of free keys ({when})"),
-                "an eviction deletes the recorded successes of a key, so jobs can run twice; Redis evicts no held \
-                 locks, except those that an older dlock renewed last; when nothing is left to evict, dlock cannot \
-                 acquire locks (exit code 69)",
-                "run 'CONFIG SET maxmemory-policy noeviction', or use a separate server for locks; upgrade dlock on \
-                 all machines",
+                "an eviction deletes the history of a key, but no lock, and no success that a job still needs; when nothing \
+                 is left to evict, dlock cannot acquire locks (exit code 69)",
+                "run 'CONFIG SET maxmemory-policy noeviction', or use a separate server for locks",
             );
         }
         Finding::warning(
@@ -377,17 +375,12 @@ fn lacks_persistence(info: &ServerInfo) -> Option<Finding> {
     if info.is("aof_enabled") {
         return None;
     }
-    let (what, why) = match info.setting("save") {
-        Some("") => (
-            "'appendonly' is off: Redis does not persist locks",
-            "a restart loses all locks: other clients can then acquire these keys while the old holders still run",
-        ),
-        _ => (
-            "'appendonly' is off: Redis persists locks only in snapshots, if at all",
-            "a restart loses all locks since the last snapshot: other clients can then acquire these keys while the \
-             old holders still run",
-        ),
+    let what = match info.setting("save") {
+        Some("") => "'appendonly' is off: Redis does not persist locks",
+        _ => "'appendonly' is off: Redis persists locks only in snapshots, if at all",
     };
+    let why = "after a restart, running holders store their locks again, but the recent successes of jobs, pauses, and the \
+               leases of 'dlock acquire' without '--while' are lost";
     Some(Finding::warning(FindingId::NotPersistent, what, info.loss_consequence(why), REMEDY))
 }
 
