@@ -45,6 +45,8 @@ struct Entry {
     success: Option<Success>,
     /// Whether a release was sent. It may have taken effect.
     was_sent: bool,
+    /// Whether the store has answered it. The entry stays, because a release is repeated after a late answer.
+    is_released: bool,
     /// The grant, if a success of this level would be that of the key's job.
     #[serde(skip)]
     grant: Option<JobGrant>,
@@ -65,6 +67,12 @@ struct Success {
 }
 
 impl Entry {
+    /// Returns for how long a release is of use: until the lease expires, or as long as later runs need its success.
+    fn lifetime(&self) -> Duration {
+        let Some(exit) = self.exit.as_ref().filter(|_| self.success.is_some()) else { return self.ttl };
+        exit.once_per_ms.map_or(Duration::MAX, Duration::from_millis).max(self.ttl)
+    }
+
     fn set_exit(&mut self, exit: Option<CommandExit>) {
         // A command that runs on is stopped if its release fails, so that success must not count later.
         let success = exit.as_ref().filter(|exit| exit.must_be_recorded() && !exit.has_run_on);
@@ -97,7 +105,7 @@ impl Ledger {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.entries).is_empty()
+        lock(&self.entries).iter().all(|entry| entry.is_released)
     }
 
     /// Notes with which exit each key has to be released, if this process ends before it has done so.
@@ -116,6 +124,7 @@ impl Ledger {
     pub(crate) fn release_all(self: &Arc<Self>, store: Arc<dyn Store>) -> Result<(), StoreError> {
         let store = self.attach(store);
         let mut entries = lock(&self.entries).clone();
+        entries.retain(|entry| !entry.is_released);
         entries.sort_by_key(|entry| entry.success.is_none());
         let mut result = Ok(());
         for Entry { key, level, ttl, exit, .. } in entries {
@@ -125,13 +134,9 @@ impl Ledger {
         result
     }
 
-    /// Removes the levels that have expired by themselves if nothing has renewed them for this `time`. A success stays.
-    pub(crate) fn forget_expired(&self, time: Duration) {
-        lock(&self.entries).retain(|entry| entry.success.is_some() || time < entry.ttl);
-    }
-
-    fn remove(&self, level: LevelId) {
-        self.change(|entries| entries.retain(|entry| entry.level != level));
+    /// Removes the entries that are of no use any more, this `time` after the end of the run.
+    pub(crate) fn forget_outdated(&self, time: Duration) {
+        lock(&self.entries).retain(|entry| time < entry.lifetime());
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Entry>) -> T) -> T {
@@ -159,7 +164,16 @@ impl Store for ListingStore {
             let was_listed = entries.iter().any(|entry| entry.level == level);
             if !was_listed {
                 let (key, ttl) = (key.clone(), request.ttl.unwrap_or_default());
-                entries.push(Entry { key, level, ttl, exit: None, success: None, was_sent: false, grant: None });
+                entries.push(Entry {
+                    key,
+                    level,
+                    ttl,
+                    exit: None,
+                    success: None,
+                    was_sent: false,
+                    is_released: false,
+                    grant: None,
+                });
             }
             was_listed
         });
@@ -175,7 +189,7 @@ impl Store for ListingStore {
             }
             Err(error) if error.maybe_done || was_listed => {}
             // A place in the queue soon ends by itself.
-            _ => self.ledger.remove(level),
+            _ => self.ledger.change(|entries| entries.retain(|entry| entry.level != level)),
         }
         decision
     }
@@ -185,6 +199,7 @@ impl Store for ListingStore {
         let (success, is_repeated) = self.ledger.change(|entries| {
             let Some(entry) = entries.iter_mut().find(|entry| entry.level == level) else { return (None, false) };
             entry.set_exit(exit.cloned());
+            entry.is_released = false;
             (entry.success.clone(), std::mem::replace(&mut entry.was_sent, true))
         });
         let mut released = self.store.release(cx, key, level, exit)?;
@@ -197,7 +212,10 @@ impl Store for ListingStore {
                 released = Released::Freed;
             }
         }
-        self.ledger.remove(level);
+        self.ledger.change(|entries| {
+            entries.retain(|entry| entry.level != level || entry.success.is_some());
+            entries.iter_mut().filter(|entry| entry.level == level).for_each(|entry| entry.is_released = true);
+        });
         Ok(released)
     }
 

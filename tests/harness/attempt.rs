@@ -108,6 +108,7 @@ pub(crate) fn run(name: &str, body: impl FnOnce() + Send + 'static, limit: Durat
         };
     }
     attempt.check_guardians();
+    diagnosis::kill_late_releases(&attempt);
     let end = if waited >= limit {
         let limit = humantime::format_duration(limit);
         let processes = diagnosis::describe(&attempt);

@@ -71,6 +71,21 @@ pub(crate) fn kill_processes(attempt: &Attempt) {
     }
 }
 
+/// Kills the processes that the runs of an attempt have left behind. They would try to reach its servers for ever.
+pub(crate) fn kill_late_releases(attempt: &Attempt) {
+    let is_left =
+        |process: &PathBuf| read_text(&process.join("comm")) == "lock-release\n" && has_mark(process, attempt);
+    for pid in entries("/proc").filter(is_left).filter_map(|process| process.file_name()?.to_str()?.parse().ok()) {
+        // Ignore the error: the process has ended.
+        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+}
+
+fn has_mark(process: &Path, attempt: &Attempt) -> bool {
+    let mark = format!("{MARK}={}", attempt.mark());
+    read_text(&process.join("environ")).split('\0').any(|entry| entry == mark)
+}
+
 /// Returns the remaining time of a process's timer, or `None` if no timer is running.
 #[must_use]
 pub fn timer_of(pid: i32) -> Option<Duration> {
@@ -101,8 +116,7 @@ fn processes(attempt: &Attempt) -> Vec<Process> {
     for child in entries("/proc/self/task").filter(is_own).flat_map(|thread| children(&thread)) {
         add_tree(child, 0, &mut found);
     }
-    let mark = format!("{MARK}={}", attempt.mark());
-    let is_marked = |process: &PathBuf| read_text(&process.join("environ")).split('\0').any(|entry| entry == mark);
+    let is_marked = |process: &PathBuf| has_mark(process, attempt);
     for pid in entries("/proc").filter(is_marked).filter_map(|process| process.file_name()?.to_str()?.parse().ok()) {
         add_tree(pid, 0, &mut found);
     }

@@ -5,6 +5,8 @@ mod also;
 mod contention;
 mod crash;
 mod guard;
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
+mod late_release;
 mod pauses;
 mod pool;
 mod reentry;

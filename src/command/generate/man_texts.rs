@@ -291,7 +291,7 @@ const HISTORY: Page = Page {
         "Rows that begin with 'skipped' under HOW show the last run of each host that did not get the key, with the \
          reason.",
         "The store keeps the last 32 events of a key, and the last 8 unlocks and pauses. A finished run has two \
-         events. On a server, a dead holder's lease expires after --ttl. In a directory, the next run records that the \
+         events. On a server, the lease of a dead host expires after --ttl. In a directory, the next run records that the \
          holder died.",
         "With --timeline it draws a line for each lock, with time from left to right and a legend. A failure is never \
          hidden by a success in the same column. For older runs, the store keeps only counts for each hour or day.",

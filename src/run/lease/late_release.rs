@@ -48,7 +48,7 @@ fn close_descriptors(keep: RawFd) {
     }
 }
 
-/// Tries to release each level until that succeeds or its lease has expired. Never gives up the success of a job.
+/// Tries to release each level until that succeeds, or is of no use any more.
 pub(crate) fn persist(settings: &Settings, ledger: &Arc<Ledger>) {
     let began = BootInstant::now();
     let mut refusal_pause = REFUSAL_PAUSE;
@@ -61,7 +61,7 @@ pub(crate) fn persist(settings: &Settings, ledger: &Arc<Ledger>) {
             Err(_) => holder::backoff(MAX_BACKOFF),
             Ok(()) => {}
         }
-        ledger.forget_expired(BootInstant::now().since(began));
+        ledger.forget_outdated(BootInstant::now().since(began));
     }
 }
 

@@ -43,3 +43,17 @@ fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
         assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
     });
 }
+
+#[test(ci(nats), calm)]
+fn a_new_bucket_in_a_cluster_has_three_copies() {
+    on_both(|program| {
+        let cluster = Cluster::start(program);
+        for (query, replicas) in [("prefix=usual", "3"), ("prefix=single&replicas=1", "1")] {
+            let store = Store::new().at_url(&format!("{}?{query}", cluster.url()));
+            store.run(&["run", "--store-timeout", "60", "k", "--", "true"]).is(0, "", "");
+            let report: serde_json::Value =
+                serde_json::from_str(&store.run(&["doctor", "--json"]).stdout).expect("JSON");
+            assert_eq!(report["facts"]["replicas"], replicas, "{report}");
+        }
+    });
+}

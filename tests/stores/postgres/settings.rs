@@ -154,6 +154,8 @@ fn certificates_are_checked_in_the_same_cases_as_by_libpq() {
         ("sslrootcert=system&sslmode=require", &[("SSL_CERT_FILE", &ca)], Err((78, "needs 'sslmode=verify-full'"))),
         ("sslrootcert=system", &[("SSL_CERT_FILE", &ca)], Ok(())),
         ("sslrootcert=system", &[("SSL_CERT_FILE", &other_ca)], untrusted),
+        ("max_protocol_version=latest&min_protocol_version=3.0&oauth_scope=x", &[("PGREQUIREAUTH", "!oauth")], Ok(())),
+        ("", &[("PGMINPROTOCOLVERSION", "3.2")], Err((78, "speaks version 3.0"))),
         ("gssencmode=require", &[], Err((78, "cannot encrypt with GSSAPI"))),
         ("", &[("PGGSSENCMODE", "require")], Err((78, "cannot encrypt with GSSAPI"))),
         ("sslmode=require", &[("HOME", &own), ("PGSSLCRL", &revoked)], Err((77, "Revoked"))),

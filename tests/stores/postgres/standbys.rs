@@ -217,3 +217,16 @@ fn a_holder_does_not_leave_a_crowded_host_for_an_old_copy_or_a_subscriber() {
             .says(76, &["too many connections", &format!("{}:{PORT} takes writes, but was passed over", later.host)]);
     }
 }
+
+#[test(ci(postgres))]
+fn a_lock_survives_a_crash_of_a_server_that_commits_late() {
+    if !has_postgres() {
+        return;
+    }
+    let mut store = Store::on_own_postgres(Server::start(&["synchronous_commit = off", "wal_writer_delay = 10s"]));
+    assert!(store.run(&["acquire", "--ttl", "1h", "k"]).status.success());
+    store.postgres_mut().kill();
+    store.postgres_mut().launch_again();
+    store.postgres().await_ready();
+    store.run(&["run", "-n", "k", "--", "echo", "in"]).says(75, &["is held"]);
+}

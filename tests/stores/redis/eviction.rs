@@ -221,3 +221,16 @@ fn the_next_run_of_any_key_gives_the_data_of_dead_holders_and_waiters_a_ttl() {
         assert!(store.record(&key("dead")).expect("the server answers").is_some());
     }
 }
+
+#[test(ci(redis))]
+fn a_success_is_not_evicted_while_runs_need_it() {
+    if has(REDIS) {
+        let store = Store::on(Server::start(REDIS, &LIMIT));
+        let job = || store.run(&["run", "--once-per", "1h", "k", "--", "echo", "in"]);
+        job().is(0, "in\n", "");
+        for _ in 0..2 {
+            evict(&[store.server()]);
+            job().says(75, &["has succeeded"]);
+        }
+    }
+}

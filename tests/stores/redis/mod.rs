@@ -10,6 +10,7 @@ mod doctor_of_nodes;
 mod eviction;
 mod failover;
 mod freeze;
+mod grace;
 mod groups;
 mod job_notes;
 mod network;

@@ -25,21 +25,23 @@ fn stop_replication(master: &Server, replicas: &[&Server]) {
     wait_for("a master without replicas", || connected().contains("connected_slaves:0"));
 }
 
-/// Takes `k` on a master without replicas, and then fails over. The new master must tell the holder that it lost the
-/// key.
+/// Takes `k` on a master without replicas, and then fails over. The holder must keep its key from a waiter.
 fn a_grant_that_no_replica_has(store: &Store, fail_over: impl FnOnce()) {
-    let options = ["--ttl", "20", "--max-run", "40s", "--store-timeout", "30"];
-    let mut holder = store.holding("k", &options, "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
+    let mut holder = store.holding("k", &["--max-run", "90s"], "echo ready; echo $DLOCK_FENCE; cat >/dev/null");
     let fence: u64 = holder.read_line().and_then(|line| line.parse().ok()).expect("a fence");
+    holder.freeze();
     fail_over();
-    assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
-    holder.finish().says(76, &["lost 'k'", "no longer has this lease"]);
-    // The holder learned of the loss before its lease ended. So another client may already have the key.
-    let next = store.run(&["run", "k", "--store-timeout", "30", "--", "sh", "-c", "echo $DLOCK_FENCE"]);
+    let options = ["run", "-v", "k", "--store-timeout", "30", "--", "sh", "-c", "echo $DLOCK_FENCE"];
+    let mut next = Running::start(&mut store.dlock(&options));
+    next.await_message("has just started or taken over");
+    holder.signal(Signal::SIGCONT);
+    wait_for("the lease to come back", || store.status("k")["holders"][0]["fence"] == fence);
+    holder.finish().is(0, "", "");
+    let next = next.finish();
     assert_rule!(next.stdout.trim().parse::<u64>().is_ok_and(|next| next > fence), "{fence} {next:#?}");
 }
 
-mod a_replica_that_had_not_got_a_lock_ends_the_run_when_it_becomes_the_master {
+mod a_replica_that_had_not_got_a_lock_gets_it_from_the_holder_when_it_becomes_the_master {
     use super::{
         Cluster, DURABLE, Sentinels, Server, Setup, Store, a_grant_that_no_replica_has, on_each, stop_replication,
     };

@@ -3,6 +3,8 @@
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
+use nix::sys::signal::Signal;
+
 use super::{BOUNDED, lease_end};
 use crate::support::journal::Journal;
 use crate::support::redis::{on_both, on_both_with};
@@ -52,26 +54,41 @@ fn a_run_survives_a_restart_of_a_server_with_its_data() {
     });
 }
 
+#[test(quick(redis), ci(redis), calm)]
+fn a_run_survives_a_restart_without_its_lease_and_fences_still_rise() {
+    for has_older_data in [false, true] {
+        on_both_with(&[], |store| {
+            if has_older_data {
+                next_fence(store);
+                store.server().ask(&["SAVE"]);
+            }
+            let (holder, fence) = hold(store, &["--ttl", "6"]);
+            restart(store);
+            wait_for("the lease to come back", || store.status("k")["holders"][0]["fence"] == fence);
+            holder.finish().is(7, "", "");
+            assert_rule!(next_fence(store) > fence);
+        });
+    }
+}
+
 #[test(ci(redis), calm)]
-fn a_server_that_restarts_without_the_lease_ends_the_run_and_fences_still_rise() {
+fn a_run_loses_its_lease_if_another_one_has_had_the_key_after_the_grace() {
     on_both_with(&[], |store| {
-        let (mut holder, fence) = hold(store, &["--ttl", "3"]);
+        let (mut holder, fence) = hold(store, &[]);
+        holder.freeze();
         restart(store);
+        assert_rule!(next_fence(store) > fence);
+        holder.signal(Signal::SIGCONT);
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease; stopping the command"]);
-        assert_rule!(next_fence(store) > fence);
     });
 }
 
 #[test(ci(redis), calm)]
-fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
-    on_both_with(&[], |store| {
-        let earlier = next_fence(store);
-        store.server().ask(&["SAVE"]);
+fn a_run_without_the_right_to_ask_for_the_life_of_its_server_loses_its_lease_in_a_restart() {
+    on_both_with(&["--rename-command", "INFO", ""], |store| {
         let (mut holder, fence) = hold(store, &["--ttl", "3"]);
         restart(store);
-        let record = store.server().record("k");
-        assert!(record["fence"].parse::<u64>().is_ok_and(|old| (earlier..fence).contains(&old)), "{record:?}");
         assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
         holder.finish().says(76, &["lost 'k'", "no longer has this lease; stopping the command"]);
         assert_rule!(next_fence(store) > fence);
@@ -79,12 +96,11 @@ fn a_server_that_restarts_with_older_data_ends_the_run_and_fences_still_rise() {
 }
 
 #[test(all(redis), calm)]
-fn a_run_reports_at_its_end_that_the_server_lost_its_lease() {
+fn a_run_that_ends_just_after_a_restart_has_not_lost_its_lease() {
     on_both_with(&[], |store| {
         let (holder, fence) = hold(store, &[]);
         restart(store);
-        // The holder has not renewed its lease since the restart. So another client may have had the key meanwhile.
-        holder.finish().says(76, &["lost 'k' while the command ran"]);
+        holder.finish().is(7, "", "");
         assert_rule!(next_fence(store) > fence);
     });
 }

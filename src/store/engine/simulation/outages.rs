@@ -299,6 +299,34 @@ fn a_dead_store_gets_few_connections_from_a_holder_with_a_long_lease() {
 }
 
 #[test]
+fn a_holder_with_the_default_ttl_survives_an_outage_of_150_seconds() {
+    let run = |kill_after: u64, phase, login| {
+        let kill_after = Duration::from_secs(kill_after);
+        let check = move || {
+            let mut cell = begin(Duration::from_secs(175) + kill_after, kill_after, phase);
+            let now = BootInstant::now();
+            cell.network.set_weather(Weather::Queue(Duration::from_secs(login)), NEVER);
+            cell.network.cut(Cut { from: now, until: now.after(Duration::from_secs(150)) });
+            cell.renew(3).expect("it goes on");
+        };
+        simulated_time::run(harness::seed(), || vec![check]);
+        assert_eq!(OUTCOME.take().violation, None);
+    };
+    for (kill_after, login) in [(5, 0), (5, 3), (120, 3), (600, 0)] {
+        (0..PHASES).for_each(|phase| run(kill_after, phase, login));
+    }
+}
+
+#[test]
+fn a_long_lease_is_renewed_as_often_as_a_short_one() {
+    with_each_ttl([180, 86_400], |mut cell| {
+        cell.renew(1).expect("the store answers");
+        let began = BootInstant::now();
+        cell.renew(10).is_ok() && (79..83).contains(&BootInstant::now().since(began).as_secs())
+    });
+}
+
+#[test]
 fn a_dead_store_stops_the_command_in_time_after_few_connections() {
     in_each_cell(|mut cell| {
         cell.network.cut(Cut { from: BootInstant::now(), until: NEVER });

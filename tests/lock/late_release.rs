@@ -1,0 +1,100 @@
+//! A release outlives its dlock, and a success counts also after its lease.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use nix::sys::signal::Signal::SIGKILL;
+
+use crate::support::slow::{SILENCE, SlowProxy};
+use crate::support::{Store, wait_for};
+
+const STAY: &str = "echo ready; cat >/dev/null";
+
+/// Returns how long the lease of `k` still lasts.
+fn time_left(store: &Store) -> Duration {
+    let until = store.status("k")["holders"][0]["until"].as_str().map(humantime::parse_rfc3339);
+    until.expect("a holder").expect("a time").duration_since(SystemTime::now()).expect("it has not ended")
+}
+
+/// Lets a job succeed while its store is silent, and returns once its lease has expired.
+fn succeed_in_an_outage(proxy: &SlowProxy, near: &Store, rule: &str) {
+    let job = proxy.store.holding("k", &[rule, "--ttl", "3", "-k", "0.1"], STAY);
+    proxy.delay(SILENCE);
+    job.finish().says(0, &["cannot record the success of 'k'", "keeps trying"]);
+    wait_for("the end of the lease", || near.status("k")["held"] == false);
+}
+
+#[test(quick(redis), all(quorum))]
+fn the_default_lease_leaves_175_seconds_before_the_stop_except_on_a_quorum(store: &Store) {
+    let until_stop = if store.url().contains("quorum") { 25 } else { 175 };
+    for (options, kill_after) in [(&[][..], 5), (&["--kill-after", "10m"], 600)] {
+        let holder = store.holding("k", options, STAY);
+        let (left, ttl) = (time_left(store).as_secs(), until_stop + kill_after);
+        assert!((ttl - 15..=ttl).contains(&left), "{left} s of {ttl} s are left");
+        holder.finish().is(0, "", "");
+    }
+}
+
+#[test(quick(redis), ci(every_server))]
+fn the_key_of_a_killed_dlock_is_free_once_its_work_has_ended(store: &Store) {
+    let cleaned = store.path("cleaned");
+    let script =
+        format!("trap 'sleep 0.5; echo yes >{}; exit' TERM; echo ready; while :; do sleep 1; done", cleaned.display());
+    let holder = store.holding("k", &["--ttl", "1h"], &script);
+    holder.signal(SIGKILL);
+    store.run(&["run", "-w", "40", "k", "--", "cat", &cleaned.to_string_lossy()]).is(0, "yes\n", "");
+    holder.finish().died_of(SIGKILL);
+}
+
+#[test(quick(redis), all(each_kind))]
+fn the_key_of_a_killed_dlock_keeps_its_minimum_hold_time(store: &Store) {
+    let holder = store.holding("k", &["--min-hold", "1h"], STAY);
+    holder.signal(SIGKILL);
+    holder.finish().died_of(SIGKILL);
+    let refusal = || store.run(&["run", "-n", "k", "--", "echo", "in"]);
+    wait_for("the release", || !refusal().stderr.contains("is held by"));
+    refusal().says(75, &["stays taken for"]);
+}
+
+#[test(ci(redis, postgres), all(every_server), calm)]
+fn a_key_is_released_when_the_store_is_back(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
+    let holder = proxy.store.holding("k", &[], STAY);
+    proxy.delay(SILENCE);
+    // This reads stdout and stderr to their ends, so the process that stays behind must have closed them.
+    assert_within!(Duration::from_secs(12), holder.finish()).says(0, &["cannot release 'k'"]);
+    assert_eq!(store.status("k")["held"], true);
+    proxy.delay(Duration::ZERO);
+    store.run(&["run", "-w", "40", "k", "--", "echo", "in"]).is(0, "in\n", "");
+}
+
+#[test(ci(every_server), calm)]
+fn a_success_counts_after_its_lease_and_leaves_a_later_lease_alone(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let store = proxy.bypass(store);
+    succeed_in_an_outage(&proxy, store, "--once-per=1h");
+    let later = store.hold("k");
+    proxy.delay(Duration::ZERO);
+    let again = || store.run(&["run", "-n", "--once-per", "1h", "k", "--", "echo", "again"]);
+    wait_for("the success", || !again().stderr.contains("is held by"));
+    again().says(75, &["has succeeded"]);
+    later.finish().is(0, "", "");
+    let history = store.run(&["history", "k"]).stdout;
+    assert!(!history.contains("expired"), "{history}");
+}
+
+#[test(ci(redis, postgres), calm)]
+fn a_retry_waits_for_the_success_of_an_expired_attempt(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let schedule = crate::jobs::schedule::yearly();
+    succeed_in_an_outage(&proxy, store, &schedule);
+    let again = store.path("again");
+    let retry = crate::support::Running::start(store.dlock(&["run", &schedule, "k", "--", "touch"]).arg(&again));
+    wait_for("the retry to hold the key", || again.exists() || store.status("k")["held"] == true);
+    proxy.delay(Duration::ZERO);
+    retry.finish().says(75, &["has succeeded"]);
+    assert!(!fs::exists(again).expect("it is ours"));
+    let jobs: serde_json::Value = serde_json::from_str(&store.run(&["jobs", "--json"]).stdout).expect("JSON");
+    assert_eq!(jobs["jobs"][0]["state"], "ok", "{jobs}");
+}
