@@ -1,7 +1,7 @@
 //! A release outlives its dlock, and a success counts also after its lease.
 
 use std::fs;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal::SIGKILL;
 
@@ -62,8 +62,10 @@ fn a_key_is_released_when_the_store_is_back(store: &Store) {
     let store = proxy.bypass(store);
     let holder = proxy.store.holding("k", &[], STAY);
     proxy.delay(SILENCE);
+    let began = Instant::now();
     // This reads stdout and stderr to their ends, so the process that stays behind must have closed them.
-    assert_within!(Duration::from_secs(12), holder.finish()).says(0, &["cannot release 'k'"]);
+    holder.finish().says(0, &["cannot release 'k'"]);
+    assert_within!(began, Duration::from_secs(12));
     assert_eq!(store.status("k")["held"], true);
     proxy.delay(Duration::ZERO);
     store.run(&["run", "-w", "40", "k", "--", "echo", "in"]).is(0, "in\n", "");

@@ -124,7 +124,7 @@ impl From<&StoreError> for Finding {
         const NO_LOCK: &str = "without its store, dlock starts no command, and stops running commands before their \
                                leases end";
         let (id, why, remedy) = match error.kind {
-            ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded => (
+            ErrorKind::Unreachable | ErrorKind::Contended | ErrorKind::Crowded | ErrorKind::Recovering => (
                 FindingId::Unreachable,
                 NO_LOCK,
                 "check that the server runs, that its address is correct, and that this machine can connect to it",

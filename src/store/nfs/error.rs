@@ -25,6 +25,7 @@ enum Kind {
     Unreachable,
     Contended,
     Crowded,
+    Recovering,
     Stuck,
     Refused,
     Unprepared,

@@ -223,7 +223,7 @@ fn a_lock_survives_a_crash_of_a_server_that_commits_late() {
     if !has_postgres() {
         return;
     }
-    let mut store = Store::on_own_postgres(Server::start(&["synchronous_commit = off", "wal_writer_delay = 10s"]));
+    let mut store = Store::on_own_postgres(Server::start(&["synchronous_commit=off", "wal_writer_delay=10s"]));
     assert!(store.run(&["acquire", "--ttl", "1h", "k"]).status.success());
     store.postgres_mut().kill();
     store.postgres_mut().launch_again();

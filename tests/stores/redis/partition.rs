@@ -2,10 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use nix::sys::signal::Signal;
+
 use super::failover::DURABLE;
 use crate::support::fake::Fake;
 use crate::support::redis::{Cluster, PORT, REDIS, Sentinels, Server, Setup, on_each};
-use crate::support::{Store, has, wait_for};
+use crate::support::{Running, Store, has, wait_for};
 
 /// Options for a waiter that tolerates a time without a master.
 const PATIENT: [&str; 4] = ["-w", "60", "--store-timeout", "30"];
