@@ -63,7 +63,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand run" -s w -l wait -d 'Wait f
 complete -c dlock -n "__fish_dlock_using_subcommand run" -s E -l conflict-exit-code -d 'Exit with N if the lock stays busy or the run is skipped [default: 75]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l if-fence -d 'Acquire the lock only if it is free and its last fencing token is N' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l slots -d 'Let up to N holders have the lock at once' -r
-complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand run" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 175s plus --kill-after; 30s on a quorum]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l min-hold -d 'Keep the lock for at least DUR, even if it is released sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand run" -l sequence -d 'The build number; skip this build if a newer build waits for the lock, holds it or has held it' -r
@@ -268,7 +268,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s w -l wait -d 'Wa
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s E -l conflict-exit-code -d 'Exit with N if the lock stays busy or the run is skipped [default: 75]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l if-fence -d 'Acquire the lock only if it is free and its last fencing token is N' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l slots -d 'Let up to N holders have the lock at once' -r
-complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 30s]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l ttl -d 'Time after which the lock is free if its holder no longer renews it, at least 500ms [default: 175s plus --kill-after; 30s on a quorum]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l min-hold -d 'Keep the lock for at least DUR, even if it is released sooner' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l note -d 'A note for others, shown by status (or DLOCK_NOTE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -l sequence -d 'The build number; skip this build if a newer build waits for the lock, holds it or has held it' -r
@@ -291,7 +291,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s q -l quiet -d 'P
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand acquire" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l owner -d 'The owner of the lease, in place of its id (or DLOCK_OWNER)' -r
-complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 30s; with --owner, the --ttl of acquire]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand renew" -l ttl -d 'Let the lease last DUR from now, at least 500ms; never shortens it [default: 3m, or 30s on a quorum; with --owner, the --ttl of acquire]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand renew" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r

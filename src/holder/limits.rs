@@ -20,6 +20,9 @@ const MIN_TTL: Duration = Duration::from_secs(3);
 /// Together with a heartbeat and a login, it has to fit into the grace of a Redis that has lost its data.
 const LONGEST_SILENCE: Duration = Duration::from_secs(10);
 
+/// The time between the short hedges of a renewal.
+const RENEWAL_HEDGE: Duration = Duration::from_secs(15);
+
 /// The time between the short hedges of a success. The retry of its job waits only for a heartbeat.
 const SUCCESS_HEDGE: Duration = Duration::from_secs(7);
 
@@ -90,7 +93,7 @@ impl RequestLimits {
     pub(super) fn of_renewal(ttl: Duration, latency: Duration, usual_latency: Duration) -> Self {
         let latency = latency * 9 / 8;
         // The hedges of a shorter lease follow each other closely enough.
-        let short_hedge = (ttl > SHORT_TTL).then_some(LONGEST_SILENCE.max(usual_latency * 9 / 8));
+        let short_hedge = (ttl > SHORT_TTL).then_some(RENEWAL_HEDGE.max(usual_latency * 9 / 8));
         // Soon after the end, the guardian would stop the command, and blame dlock.
         let grace = Duration::ZERO;
         Self { latency, short_hedge, grace, is_urgent: false, ..Self::uniform(ttl, Duration::MAX) }

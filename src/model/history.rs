@@ -33,6 +33,9 @@ pub struct CommandExit {
     /// Whether the key was one of several, and not the one that names the command. A success does not count for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub also: bool,
+    /// Whether dlock has died, and its guardian has stopped the command. The level then expires at once, and this is not stored.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub has_died: bool,
     /// Whether the holder has looked for pauses of the key. This is not stored with the event.
     #[serde(skip)]
     pub pauses_seen: bool,

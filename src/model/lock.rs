@@ -200,6 +200,9 @@ impl Record {
     /// `ending` is `None` if no command was run. The minimum hold time and the build number then do not count, and the
     /// grant leaves the history if it is the last event. A repeated release of a success for `--once-per` returns [`Released::Freed`].
     pub fn release(&mut self, clock: &dyn Clock, level: LevelId, mut ending: Option<CommandExit>) -> Released {
+        if ending.as_ref().is_some_and(|ending| ending.has_died) {
+            return self.expire(clock, level);
+        }
         self.prune(clock, None);
         self.removed.retain(|removal| removal.lease != level);
         if ending.is_none() {
@@ -208,6 +211,20 @@ impl Record {
         let pauses_seen = ending.as_mut().is_some_and(|ending| std::mem::take(&mut ending.pauses_seen));
         let result = self.remove_level(clock.now(), level, ending, true);
         self.pauses_seen |= pauses_seen && !matches!(result, Released::Unqueued | Released::NotYours);
+        self.offer(clock.now());
+        result
+    }
+
+    /// Lets a level expire now, because its holder has died.
+    fn expire(&mut self, clock: &dyn Clock, id: LevelId) -> Released {
+        self.prune(clock, None);
+        let now = clock.now().before(self.grace);
+        let level = self.holders.iter_mut().flat_map(|holder| &mut holder.levels).find(|level| level.id == id);
+        let result = level.map_or(Released::NotYours, |level| {
+            level.until = Some(now);
+            Released::Freed
+        });
+        self.prune(clock, None);
         self.offer(clock.now());
         result
     }

@@ -25,7 +25,7 @@ use crate::config::RequestOptions;
 use crate::connect::{self, retry};
 use crate::events::event::Event;
 use crate::events::event_loop::{EventLoop, Woken};
-use crate::exit::{Code, ExitError, ExitStatus};
+use crate::exit::{ExitError, ExitStatus};
 use crate::holder::wait::WaitLimit;
 use crate::holder::{LeaseSet, Ledger, heartbeat_interval};
 use crate::job::{Finding, JobState, Replacement, Stage};
@@ -395,9 +395,7 @@ impl Run<'_> {
             job.record_attempt(&self.leases[&request.key], request, self.report, check)?;
         }
         forced_exit::disarm();
-        // If dlock is killed from now on, its guardian stops the command as after the loss of a lease.
-        let lost = CommandExit { exit: Some(Code::Lost.number().into()), ..CommandExit::default() };
-        self.supervision.set_exits(&|_| Some(lost.clone()));
+        self.supervision.set_exits(&|_| Some(CommandExit { has_died: true, ..CommandExit::default() }));
         let Supervision { guardian, events, .. } = &mut self.supervision;
         let signs_of_life = self.leases.signs_of_life()?;
         self.leases.keep_later(self.plan.options.policy.kill_after, events);

@@ -78,11 +78,9 @@ fn messages_name_the_source_of_a_duration() {
         let config = format!("store = 'LOCKS'\n{config}");
         run_with_config(&store, &config, &[&["run", "k"], options, &["--", "true"]].concat()).says(code, &[&words]);
     };
-    too_long(64, "", &["-k", "29"], "29s (--kill-after)", "30s (default)");
     too_long(64, "ttl = '12s'", &["-k", "9"], "9s (--kill-after)", &format!("12s {file}"));
     too_long(64, "ttl = '12s'", &["-k", "9", "--ttl", "3"], "9s (--kill-after)", "3s (--ttl)");
     too_long(64, "kill_after = '25s'", &["--ttl", "3"], &format!("25s {file}"), "3s (--ttl)");
-    too_long(78, "kill_after = '25s'", &[], &format!("25s {file}"), "30s (default)");
     too_long(78, "kill_after = 2.5\nttl = 3", &[], &format!("2s 500ms {file}"), &format!("3s {file}"));
     assert!(!store.path("locks").exists());
     let config = "store = 'LOCKS'\nkill_after = 25";
@@ -279,9 +277,9 @@ fn only_the_first_existing_config_file_is_read() {
     // The second file is not merged into the first one. Neither is read if the user names another file.
     let kill_after = ["run", "-k", "29", "k", "--", "true"];
     finish(&mut dlock(&store, &kill_after)).says(64, &["the ttl of 6s"]);
-    finish(dlock(&store, &kill_after).env("XDG_CONFIG_HOME", &x)).says(64, &["the ttl of 30s (default)"]);
+    finish(dlock(&store, &kill_after).env("XDG_CONFIG_HOME", &x)).is(0, "", "");
     let named = ["--config", "/dev/null", "-S", store.url()];
-    finish(&mut dlock(&store, &[&named, &kill_after[..]].concat())).says(64, &["the ttl of 30s (default)"]);
+    finish(&mut dlock(&store, &[&named, &kill_after[..]].concat())).is(0, "", "");
     // An unreadable file is an error. dlock does not fall back to the next one.
     fs::create_dir(store.path("home/.config/dlock/config.toml.d")).expect("a folder");
     fs::remove_file(store.path("home/.config/dlock/config.toml")).expect("it is ours");

@@ -48,7 +48,7 @@ fn a_key_may_look_like_a_path_or_have_a_long_encoding() {
 #[test]
 fn invalid_durations_are_refused() {
     let store = Store::new();
-    let cases: [(&[&str], &str); 15] = [
+    let cases: [(&[&str], &str); 14] = [
         (&["--ttl", "0"], "--ttl must be more than 0"),
         (&["--ttl", "499ms"], "--ttl must be at least 500ms"),
         (&["--ttl", "-5s"], "negative"),
@@ -57,7 +57,6 @@ fn invalid_durations_are_refused() {
         (&["--ttl", "soon"], "'soon' is not a span of time"),
         (&["--ttl", ""], "'' is not a span of time"),
         (&["-k", "0"], "--kill-after must be more than 0"),
-        (&["-k", "30s"], "the kill-after of 30s (--kill-after) must be at most two thirds of the ttl of 30s (default)"),
         (
             &["-k", "8001ms", "--ttl", "12"],
             "8s 1ms (--kill-after) must be at most two thirds of the ttl of 12s (--ttl)",

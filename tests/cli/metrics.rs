@@ -98,7 +98,7 @@ fn metrics_agree_with_status(store: &Store) {
     assert!(seconds(&now, "dlock_held_seconds") >= 0.05, "the older holder counts");
     assert_eq!(now.contains_key("dlock_ttl_left_seconds"), store.beats(), "in a directory a run has no end");
     if store.beats() {
-        assert!((1.0..30.0).contains(&seconds(&now, "dlock_ttl_left_seconds")), "{now:?}");
+        assert!((1.0..180.0).contains(&seconds(&now, "dlock_ttl_left_seconds")), "{now:?}");
     }
     let granted = seconds(&now, "dlock_last_grant_timestamp_seconds");
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later").as_secs_f64();

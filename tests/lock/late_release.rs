@@ -1,12 +1,12 @@
 //! A release outlives its dlock, and a success counts also after its lease.
 
-use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::sys::signal::Signal::SIGKILL;
 
+use crate::jobs::schedule::yearly;
 use crate::support::slow::{SILENCE, SlowProxy};
-use crate::support::{Store, wait_for};
+use crate::support::{Running, Store, wait_for};
 
 const STAY: &str = "echo ready; cat >/dev/null";
 
@@ -68,7 +68,7 @@ fn a_key_is_released_when_the_store_is_back(store: &Store) {
     assert_within!(began, Duration::from_secs(12));
     assert_eq!(store.status("k")["held"], true);
     proxy.delay(Duration::ZERO);
-    store.run(&["run", "-w", "40", "k", "--", "echo", "in"]).is(0, "in\n", "");
+    proxy.store.run(&["run", "-w", "40", "k", "--", "echo", "in"]).is(0, "in\n", "");
 }
 
 #[test(ci(every_server), calm)]
@@ -89,14 +89,13 @@ fn a_success_counts_after_its_lease_and_leaves_a_later_lease_alone(store: &Store
 #[test(ci(redis, postgres), calm)]
 fn a_retry_waits_for_the_success_of_an_expired_attempt(store: &Store) {
     let proxy = SlowProxy::before(store);
-    let schedule = crate::jobs::schedule::yearly();
+    let schedule = yearly();
     succeed_in_an_outage(&proxy, store, &schedule);
-    let again = store.path("again");
-    let retry = crate::support::Running::start(store.dlock(&["run", &schedule, "k", "--", "touch"]).arg(&again));
-    wait_for("the retry to hold the key", || again.exists() || store.status("k")["held"] == true);
+    let mut retry = Running::start(&mut store.dlock(&["run", &schedule, "k", "--", "sh", "-c", STAY]));
+    wait_for("the retry to hold the key", || store.status("k")["held"] == true);
     proxy.delay(Duration::ZERO);
+    assert_eq!(retry.read_line(), None, "the command does not start");
     retry.finish().says(75, &["has succeeded"]);
-    assert!(!fs::exists(again).expect("it is ours"));
     let jobs: serde_json::Value = serde_json::from_str(&store.run(&["jobs", "--json"]).stdout).expect("JSON");
     assert_eq!(jobs["jobs"][0]["state"], "ok", "{jobs}");
 }

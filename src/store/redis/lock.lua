@@ -43,8 +43,6 @@ local op, stamp = ARGV[1]:match('^(%l+) ?(%x*)$')
 local ring = stamp ~= '' and table.remove(KEYS)
 local record, queue, waiters, life, events, wake, index, in_use, node = unpack(KEYS)
 local clock, key = ARGV[2], ARGV[3]
-local known_life = table.remove(ARGV)
-local server = table.remove(ARGV)
 
 local LAYOUT = 1
 local OFFER = 1000000       -- microseconds, as in the model
@@ -81,35 +79,40 @@ end
 
 -- The life of the server ------------------------------------------------------------------------------------
 
--- Redis 7 tells whether the user has a right. A refusal would fill the server's log of security events.
-local knows_rights, may_ask = pcall(redis.acl_check_cmd, 'INFO')
-
--- Returns a section of INFO, or '' if the user may not read it.
-local function info(section)
-  local text = (may_ask or not knows_rights) and redis.pcall('INFO', section)
-  return type(text) == 'string' and text or ''
-end
-
--- With 'replica-read-only no', a replica takes writes.
-local replication = op ~= 'look' and info('replication') or ''
-if replication:find('role:slave', 1, true) then return redis.error_reply('READONLY The server is a replica.') end
-
 -- A life of the server begins with its start or its promotion, and may lack the last writes of the life before. So it begins
 -- with a grace, in which the server grants no key, and holders put their leases back: see revive().
 --
--- `life_id` is nil if the server does not tell. The writes before the time `lost_before` may be missing.
-local life_id, grace_end, lost_before
+-- `life_id` is nil if the server does not tell.
+local life_id, grace_end
 do
   local GRACE, GRACE_IF_EMPTY = 25e6, 3e6
   local LONGEST_LOAD = 600 -- seconds
+
+  local known_life = table.remove(ARGV)
+  local server = table.remove(ARGV)
+
+  -- Redis 7 tells whether the user has a right. A refusal would fill the server's log of security events.
+  local knows_rights, may_ask = pcall(redis.acl_check_cmd, 'INFO')
+
+  -- Returns a section of INFO, or '' if the user may not read it.
+  local function info(section)
+    local text = (may_ask or not knows_rights) and redis.pcall('INFO', section)
+    return type(text) == 'string' and text or ''
+  end
+
+  -- With 'replica-read-only no', a replica takes writes.
+  local replication = op ~= 'look' and info('replication') or ''
+  if replication:find('role:slave', 1, true) then return redis.error_reply('READONLY The server is a replica.') end
 
   local about = server ~= '' and info('server') or ''
   local run, uptime = about:match('run_id:(%x+)'), tonumber(about:match('uptime_in_seconds:(%-?%d+)') or 0)
   local former_master = replication:match('master_replid2:0*(%x*)') or ''
   life_id = run and run .. former_master
   local stored = life_id and redis.pcall('HMGET', server, 'life', 'grace_end', 'lost_before', 'empty_since') or {}
+  grace_end = tonumber(stored[2]) or 0
+  -- The writes before this time may be missing.
+  local lost_before = tonumber(stored[3]) or 0
   local empty_since = tonumber(stored[4])
-  grace_end, lost_before = tonumber(stored[2]) or 0, tonumber(stored[3]) or 0
 
   local is_news = life_id and stored[1] ~= life_id
   if is_news then
@@ -136,11 +139,9 @@ do
   end
   -- The clock may have been set back.
   if grace_end > now + GRACE then grace_end = 0 end
-  if lost_before > now then lost_before = 0 end
+  if op == 'server' then return {'server', now < grace_end and 1 or 0, int(lost_before <= now and lost_before or 0)} end
 end
 local is_in_grace = now < grace_end
-
-if op == 'server' then return {'server', is_in_grace and 1 or 0, int(lost_before)} end
 
 -- A node of a ring grants keys, and changes free ones, only for callers that have the node list for which it is open. Callers with
 -- another list may still change any lease that this node has. For a lease that it does not have, it answers with its own
@@ -1150,7 +1151,7 @@ end
 
 -- Renew and release -----------------------------------------------------------------------------------------
 
-local renew, revive, release, withdraw
+local renew, revive, expire, release, withdraw
 do
   -- Extends a level. Never shortens it, and never revives a level that has ended.
   function renew(id, ttl)
@@ -1160,6 +1161,15 @@ do
     level['until'] = int(math.max(tonumber(level['until']), now + tonumber(ttl)))
     changed['h:' .. hold.lease] = hold
     return {'until', level['until']}
+  end
+
+  -- Lets a level expire now, because its holder has died.
+  function expire(id)
+    local hold, _, level = find_level(id)
+    if not hold then return {'not yours'} end
+    level['until'], changed['h:' .. hold.lease] = int(now), hold
+    prune(nil)
+    return {'freed'}
   end
 
   -- Returns whether the history shows that a hold was released or unlocked.
@@ -1575,7 +1585,9 @@ else
   prune(nil)
   if op == 'renew' then answer = renew(ARGV[4], ARGV[5]) end
   if op == 'revive' then answer = revive(unpack(ARGV, 4)) end
-  if op == 'release' then
+  if op == 'release' and ARGV[5]:find('"has_died":true', 1, true) then
+    answer = expire(ARGV[4])
+  elseif op == 'release' then
     if fields.removed then note_removal(ARGV[4]) end
     if ARGV[5] == '' then take_back(ARGV[4]) end
     answer = release(ARGV[4], ARGV[5])

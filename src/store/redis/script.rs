@@ -19,7 +19,7 @@ const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-const LOCK_SCRIPT_SHA1: &str = "4d3d8a989d76dbe893cdfbabaf0b18281350d516";
+const LOCK_SCRIPT_SHA1: &str = "c321ab896922f4200f017401e91f26d60f65b066";
 
 impl RedisStore {
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.

@@ -287,7 +287,6 @@ fn the_documented_redis_acl_rules_are_the_tested_ones() {
     let more = [
         crate::stores::redis::acl::WITH_SENTINELS,
         crate::stores::redis::acl::IN_A_CLUSTER,
-        crate::stores::redis::quorum::AS_A_VOTER,
         crate::stores::redis::access::EXAMINE,
     ];
     let more = more.map(|rule| format!("ACL SETUSER dlock {rule}\n"));

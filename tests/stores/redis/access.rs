@@ -20,12 +20,12 @@ use crate::support::{DLOCK, Done, Running, Store, ask, child_of, finish, has};
 /// The ACL rule of a user for dlock, for `ACL SETUSER NAME on >PASSWORD …`. The manual contains the same rule.
 ///
 /// A database other than 0 also needs `+select`.
-pub(crate) const RULE: &str = "~dlock:* resetchannels &dlock:* -@all +evalsha +eval +time +hgetall +hmget +hget +hset +hdel +zadd +zrem +zrange \
+pub(crate) const RULE: &str = "~dlock:* resetchannels &dlock:* -@all +evalsha +eval +time +info +hgetall +hmget +hget +hset +hdel +zadd +zrem +zrange \
                                +zrangebyscore +zrank +zscore +zcard +zremrangebyscore +rpush +lpush +ltrim +lrange \
                                +blpop +del +expire +publish +subscribe +psubscribe";
 
 /// The additional permissions for `dlock doctor`. The manual contains the same rule.
-pub(crate) const EXAMINE: &str = "+info +config|get";
+pub(crate) const EXAMINE: &str = "+config|get";
 
 const SECRET: &str = "s3cr3t-W0rd";
 
@@ -171,7 +171,7 @@ fn the_acl_rule_contains_all_commands_of_the_scripts() {
     let commands: BTreeSet<String> = calls.filter_map(|rest| Some(rest.split_once('\'')?.0.to_lowercase())).collect();
     assert!(commands.len() > 20, "{commands:?}");
     // Only nodes of a quorum need `info`, to find out how long they have been up.
-    let missing = commands.iter().filter(|command| *command != "info" && !RULE.contains(&format!("+{command} ")));
+    let missing = commands.iter().filter(|command| !RULE.contains(&format!("+{command} ")));
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&String>::new());
 }
 

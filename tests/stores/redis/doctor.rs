@@ -243,7 +243,7 @@ fn doctor_finds_a_server_that_is_still_loading() {
 #[test(all(redis))]
 fn doctor_names_missing_permissions_and_its_acl_rule_is_sufficient() {
     on_each(&[], |server| {
-        let rule: Vec<&str> = RULE.split_whitespace().collect();
+        let rule: Vec<&str> = RULE.split_whitespace().chain(["-info"]).collect();
         server.ask(&[&["ACL", "SETUSER", "app", "on", &format!(">{SECRET}")], &rule[..]].concat());
         let app = server.url().replace("//", &format!("//app:{SECRET}@"));
         let report = read(&doctor(&app));
@@ -251,7 +251,8 @@ fn doctor_names_missing_permissions_and_its_acl_rule_is_sufficient() {
             assert!(has_finding(&report, "warning", command), "{report:#}");
         }
         let todo = report["findings"][0]["do"].as_str().expect("a text");
-        assert!(todo.contains(&format!("ACL SETUSER app {EXAMINE}")), "{todo}");
+        assert!(todo.contains(&format!("ACL SETUSER app +info {EXAMINE}")), "{todo}");
+        assert!(report["findings"][0].to_string().contains("cannot notice a restart"), "{report:#}");
         server.ask(&["ACL", "SETUSER", "app", "+info"]);
         finds(&doctor(&app), "warning", &["refuses 'config get' ('NOPERM"]);
         let more: Vec<&str> = EXAMINE.split_whitespace().collect();

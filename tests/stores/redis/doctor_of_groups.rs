@@ -185,7 +185,6 @@ fn doctor_finds_replicas_that_are_unfit_to_replace_the_master() {
         // A user without sufficient permissions learns which ones are missing.
         allow(&group.servers, &format!("{RULE} +role"));
         let app = user(&url);
-        finds_among(&app, "warning", "'info'");
         finds_among(&app, "warning", "'config get'");
         allow(&group.servers, EXAMINE);
         is_sound(&app);
@@ -295,7 +294,7 @@ fn doctor_finds_problems_of_a_whole_cluster() {
         allow([&*node], "+cluster|slots");
         let report = finds_among(&app, "warning", "refuses 'cluster info' ('NOPERM");
         assert!(has_finding(&report, "warning", "'config get'"), "{report:#}");
-        let rule = format!("{EXAMINE} +cluster|info +cluster|slots");
+        let rule = format!("+info {EXAMINE} +cluster|info +cluster|slots");
         has_remedy(&report, &format!("ACL SETUSER app {rule}"));
         allow([&*node], &rule);
         let report = read(&doctor(&app));

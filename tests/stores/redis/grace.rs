@@ -113,7 +113,7 @@ fn an_unlock_that_the_store_still_shows_wins() {
     on_a_server(&[], |store| {
         let mut holder = store.hold("k");
         holder.freeze();
-        assert!(store.run(&["unlock", "--force", "k"]).status.success());
+        store.run(&["unlock", "--force", "--yes", "k"]).is(0, "", "");
         save(store);
         crash(store);
         holder.signal(SIGCONT);

@@ -14,9 +14,6 @@ use crate::support::redis::tls::with_tls;
 use crate::support::redis::{PORT, REDIS, Server, ServerList, VALKEY, new_host, tls};
 use crate::support::{DLOCK, Done, Running, Store, child_of, has, is_alive, wait_for};
 
-/// The additional permission of a user for dlock on a node of a quorum. The manual contains the same rule.
-pub(crate) const AS_A_VOTER: &str = "+info";
-
 /// A short lease that can still be renewed in time on a busy machine.
 const SHORT: [&str; 2] = ["--ttl", "2s"];
 
@@ -550,7 +547,7 @@ fn each_quorum_node_can_have_its_own_login_and_tls() {
         let names: Vec<String> = hosts.iter().map(|host| format!("IP:{host}")).collect();
         tls::certify(dir.path(), &names.join(","));
         let start = |(index, host): (usize, &String)| {
-            let user = format!("--user default off --user app{index} on >secret{index} {RULE} {AS_A_VOTER}");
+            let user = format!("--user default off --user app{index} on >secret{index} {RULE}");
             let mut options: Vec<String> = user.split(' ').map(str::to_owned).collect();
             for line in tls::lines(dir.path()) {
                 options.extend(format!("--{line}").split(' ').map(str::to_owned));

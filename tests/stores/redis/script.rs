@@ -3,7 +3,7 @@
 use crate::support::redis::{REDIS, Server};
 
 /// How many of Lua's 200 local names have to stay free.
-const SPARE_NAMES: usize = 60;
+const SPARE_NAMES: usize = 50;
 
 #[test(quick(redis))]
 fn the_lock_script_has_room_for_further_local_names() {

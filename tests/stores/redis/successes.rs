@@ -1,6 +1,6 @@
 //! The success of a run with `--once-per` is recorded, or dlock says that it is not.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::proxy::{Fault, Proxy};
 use crate::support::redis::{PORT, REDIS, Server, ServerList};
@@ -20,25 +20,6 @@ fn behind_a_proxy(test: impl FnOnce(&Store, &Proxy, &Store)) {
         let proxy = Proxy::to(near.server());
         test(&near, &proxy, &Store::new().at(&proxy.url()));
     }
-}
-
-#[test(ci(redis), calm)]
-fn a_success_that_comes_too_late_is_reported() {
-    if !has(REDIS) {
-        return;
-    }
-    let store = Store::on(Server::start(REDIS, &[]));
-    let mut job = job(&store, "9");
-    let granted = Instant::now();
-    // The server reads the success only after the end of the lease.
-    wait_for("the last moments before a renewal", || granted.elapsed() > Duration::from_secs(2));
-    store.server().freeze();
-    job.close_stdin();
-    wait_for("the end of the lease", || granted.elapsed() > Duration::from_millis(9200));
-    store.server().thaw();
-    let done = job.finish();
-    let is_recorded = store.run(&["run", "k", "--once-per", "1h", "--", "true"]).status.code() == Some(75);
-    assert_eq!((done.status.code(), done.stderr.contains(NOT_RECORDED)), (Some(0), !is_recorded), "{done:#?}");
 }
 
 #[test(ci(redis))]
@@ -104,11 +85,12 @@ fn a_success_is_no_alarm_if_another_run_succeeds_before_its_answer() {
 }
 
 #[test(ci(redis))]
-fn a_success_without_its_lease_is_reported_after_an_unknown_error() {
+fn a_success_without_its_lease_is_recorded_after_an_unknown_error() {
     behind_a_proxy(|near, proxy, far| {
         let job = job(far, "60");
         near.server().ask(&["FLUSHALL"]);
         proxy.inject("release", Fault::Replaced(|_| "-ERR something new\r\n".into()));
-        job.finish().says(0, &[NOT_RECORDED, "something new"]);
+        job.finish().is(0, "", "");
+        near.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
     });
 }

@@ -363,11 +363,11 @@ mod tests {
     #[test]
     fn require_auth_allows_what_libpq_allows() {
         for (text, allowed) in [
-            (None, Some("password md5 gss sspi scram-sha-256 none")),
+            (None, Some("password md5 gss sspi scram-sha-256 oauth none")),
             (Some("scram-sha-256"), Some("scram-sha-256")),
             (Some("md5,none"), Some("md5 none")),
-            (Some("!password,!md5"), Some("gss sspi scram-sha-256 none")),
-            (Some("!none"), Some("password md5 gss sspi scram-sha-256")),
+            (Some("!password,!md5"), Some("gss sspi scram-sha-256 oauth none")),
+            (Some("!none"), Some("password md5 gss sspi scram-sha-256 oauth")),
             (Some("md5,!password"), None),
             (Some("!password,md5"), None),
             (Some("md5,md5"), None),
