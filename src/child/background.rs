@@ -15,7 +15,7 @@ use super::group_signals::COPIED;
 use super::process_tree::Descendants;
 use crate::os::clock::BootInstant;
 use crate::os::enclosing_runs::Awaited;
-use crate::os::process::Process;
+use crate::os::process::{Process, RELEASER_NAME};
 use crate::os::run_output::RunOutput;
 use crate::os::sys::{Status, WaitStatus};
 
@@ -79,7 +79,9 @@ impl Background {
                 self.work.is_some()
             }
             // Without `/proc`, the guardian still notices when it has no child left.
-            Awaited::All => tree.children().map_or(true, |children| !children.is_empty()),
+            Awaited::All => tree.children().map_or(true, |children| {
+                children.iter().any(|pid| !Process::new(pid.as_raw()).is_named(&[RELEASER_NAME]))
+            }),
         }
     }
 

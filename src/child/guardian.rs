@@ -497,6 +497,7 @@ impl GuardianLoop<'_> {
     fn kill(&mut self, overdue: bool) -> Result<Infallible, Done> {
         if self.phase != Phase::Idle {
             self.end_witness();
+            process_tree::kill_work();
             let mut end = None;
             let (socket, dlock_killed, report) = (self.socket, self.dlock_killed, &mut self.on_dlock_killed);
             let refused = |pid: Pid| {

@@ -14,7 +14,7 @@ use nix::unistd::{Pid, getsid};
 use crate::codes::{MessageCode, log_warn, warn_even_if_quiet};
 use crate::events::event::SyscallError;
 use crate::os::clock::BootInstant;
-use crate::os::process::{self, Process, Stat};
+use crate::os::process::{self, GUARDIAN_NAME, KEEPER_NAME, Process, RELEASER_NAME, Stat};
 use crate::os::run_output::RunOutput;
 use crate::os::sys::{self, Status, WaitStatus, read_proc};
 use crate::os::timer::TICK;
@@ -24,6 +24,9 @@ pub(super) const KILLED: Status = Status::Killed(SIGKILL as i32);
 
 /// How often a search goes on with new orphans. A daemon may leave them without end.
 const MAX_ROUNDS: usize = 100;
+
+/// How long a nested run has to release its keys after a kill. dlock replaces a guardian that takes twice as long.
+const TIME_TO_RELEASE: Duration = Duration::from_millis(500);
 
 /// Returns the children of this process.
 ///
@@ -144,6 +147,26 @@ fn search(excluded: &[Pid], mut is_wanted: impl FnMut(Process, Option<Process>) 
         }
     }
     last
+}
+
+/// Kills all descendants except those that release the keys of nested runs, and gives these a moment for that.
+pub(super) fn kill_work() {
+    let until = BootInstant::now().after(TIME_TO_RELEASE);
+    loop {
+        let mut has_spared = false;
+        search(&[], |process, _| {
+            if process.is_named(&[GUARDIAN_NAME, KEEPER_NAME, RELEASER_NAME]) {
+                has_spared = true;
+            } else {
+                send(SIGKILL, [process.pid]);
+            }
+            false
+        });
+        if !has_spared || until.left().is_zero() {
+            return;
+        }
+        thread::sleep(TICK);
+    }
 }
 
 /// Kills all descendants except `excluded`, and calls `ended` with the status of each child.

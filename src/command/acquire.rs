@@ -118,7 +118,9 @@ pub(super) fn acquire(mut acquire: args::Acquire, global: &args::Global) -> Resu
         (None, Some(mut keeper)) => {
             let exit = keeper.keep(lease, &mut held, &mut events);
             acquire::release_all(held, &|_| Some(exit.clone()), true);
-            ledger.iter().for_each(|ledger| late_release::persist(settings, ledger));
+            if let Some(ledger) = &ledger {
+                late_release::persist(settings, ledger);
+            }
         }
         _ => {}
     }
@@ -135,6 +137,10 @@ fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<Requ
     let mut options = RequestOptions::from_args(config::key(&acquire.key)?, terms, program, settings)?;
     if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
         options.requester.pid = pid.unsigned_abs();
+    }
+    // Nothing renews such a lease, so a long default would only outlast `--min-hold`.
+    if acquire.while_pid.is_none() && options.requester.terms.owner.is_none() {
+        options.ttl = options.limits.release;
     }
     if acquire.replace {
         replace::demand(&mut options)?;

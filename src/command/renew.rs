@@ -2,7 +2,7 @@
 
 use crate::cli::args;
 use crate::config::LeaseName;
-use crate::config::settings::{Settings, ttl_for_release};
+use crate::config::settings::{Settings, brief_ttl};
 use crate::connect;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder;
@@ -21,7 +21,7 @@ pub(super) fn renew(renew: &args::Renew, settings: &Settings) -> Result<ExitStat
     let ttl = acquire::effective_ttl(own_ttl.unwrap_or(setting.value), &*store);
     let (key, timeout) = (name.key.clone(), settings.store_timeout.value);
     let attempt = move |store: &dyn Store, cx: Cx| store.renew(cx, &key, hold.lease, ttl);
-    match holder::send_briefly(&store, own_ttl.unwrap_or_else(|| ttl_for_release(&setting)), timeout, attempt)?.result {
+    match holder::send_briefly(&store, own_ttl.unwrap_or_else(|| brief_ttl(&setting)), timeout, attempt)?.result {
         Renewed::Until(_) => Ok(ExitStatus::OK),
         Renewed::Revoked | Renewed::NotYours => Ok(script_lease::report_lost(&name)),
     }

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use crate::cli::args;
 use crate::codes::{log_info, log_warn};
 use crate::config;
-use crate::config::settings::{Settings, ttl_for_release};
+use crate::config::settings::{Settings, brief_ttl};
 use crate::connect::{self, StoredId};
 use crate::events::event::Event;
 use crate::events::event_loop::Woken;
@@ -115,11 +115,8 @@ fn assign_id(
     keep_waiting: &dyn Fn() -> bool,
 ) -> Result<Option<String>, ExitError> {
     let (key, lease) = (Key::store_id(store.identity()), acquire::new_id()?);
-    let claim = acquire::plain_request(
-        lease,
-        acquire::effective_ttl(ttl_for_release(&settings.ttl(None)?), store),
-        WaitMode::None,
-    );
+    let claim =
+        acquire::plain_request(lease, acquire::effective_ttl(brief_ttl(&settings.ttl(None)?), store), WaitMode::None);
     while keep_waiting() {
         let found = connect::retry(settings, store, || StoredId::read(store, Cx::default(), None))?;
         found.check_agreement(store)?;

@@ -17,7 +17,7 @@ use crate::job::JobState;
 use crate::model::{Holder, Key, LeaseId, Record, Waiter};
 use crate::os::clock::BootInstant;
 use crate::output::{self, Level, Line, Stream, Terminal, live};
-use crate::store::{Cx, Edit, OpenMode, Store, WaitFor};
+use crate::store::{Cx, Edit, OpenMode, Query, Store, WaitFor};
 use crate::view::messages;
 
 /// How long to wait for a holder to stop if its lease does not expire. This is longer than any sensible `--kill-after`.
@@ -38,7 +38,13 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
         return Err(ExitError::usage("no terminal to confirm on; use '--yes' to unlock without confirmation"));
     }
     let store = connect::open(settings, OpenMode::Look)?;
-    let record = connect::retry(settings, &*store, || store.inspect(&key))?.unwrap_or_else(|| Record::new(key.clone()));
+    let lacks_lease = |record: &Record| {
+        let holders = record.holders.iter().filter(|holder| holder.pause.is_none()).map(|holder| holder.lease);
+        let mut leases = holders.chain(record.queue.iter().filter(|_| wanted.is_some()).map(|waiter| waiter.lease));
+        !leases.any(|lease| lease.secret().starts_with(wanted.as_deref().unwrap_or_default()))
+    };
+    let read = || store.read_for_lease(Cx::default(), Query::Record(&key), lacks_lease);
+    let record = connect::retry(settings, &*store, read)?.unwrap_or_else(|| Record::new(key.clone()));
     let is_wanted = |waiter: &&Waiter| wanted.as_ref().is_some_and(|wanted| waiter.lease.secret().starts_with(wanted));
     if let Some(waiter) = record.queue.iter().find(is_wanted) {
         return remove_waiter(unlock, settings, &*store, &key, waiter);

@@ -14,7 +14,7 @@ use super::duration::{parse_duration, parse_period, positive};
 use super::job_rule;
 use super::keys::key;
 use super::origin::{Setting, flag};
-use super::settings::{LeaseTimes, Settings, ttl_for_release};
+use super::settings::{LeaseTimes, Settings, brief_ttl};
 use crate::child::{Awaited, MAX_SIGNS_OF_LIFE, Policy, Program};
 use crate::cli::args::{self, OnLost};
 use crate::codes::log_warn;
@@ -108,7 +108,7 @@ impl RequestOptions {
             key,
             mode,
             ttl: ttl.value,
-            limits: Timeouts { wait, store: settings.store_timeout.value, release: ttl_for_release(ttl) },
+            limits: Timeouts { wait, store: settings.store_timeout.value, release: brief_ttl(ttl) },
             conflict: args.conflict_exit_code.unwrap_or(Code::Busy.number()),
             if_fence: args.if_fence.map(Fence),
             min_hold: args.min_hold.map_or(Ok(Duration::ZERO), |text| parse_duration("--min-hold", &text))?,

@@ -254,10 +254,10 @@ pub(crate) struct LeaseTimes {
     pub(crate) kill_after: Setting<Duration>,
 }
 
-/// Returns the ttl from which the time limits of a release follow.
+/// Returns the ttl from which the time limits of other requests than renewals follow.
 ///
 /// The default ttl is long so that commands survive outages. That is no reason to keep the caller of dlock waiting.
-pub(crate) fn ttl_for_release(ttl: &Setting<Duration>) -> Duration {
+pub(crate) fn brief_ttl(ttl: &Setting<Duration>) -> Duration {
     if ttl.from == Origin::Default { SHORT_TTL } else { ttl.value }
 }
 

@@ -16,7 +16,7 @@ use crate::os::clock::{self, BootInstant, Deadline};
 use crate::os::mutex::lock;
 use crate::os::sys;
 use crate::store::retry::{MAX_BACKOFF, REQUEST_TIMEOUT};
-use crate::store::{Cx, Edit, Store, WaitFor};
+use crate::store::{Cx, Edit, ErrorKind, Store, WaitFor};
 
 /// The delay before dlock watches the store for an unlock. Shorter commands do not need that connection.
 const WATCH_DELAY: Duration = Duration::from_millis(500);
@@ -70,6 +70,8 @@ struct WatchRefusals {
     count: u32,
     /// The number of heartbeats that go without a watch. It doubles with each refusal.
     skips: u32,
+    /// Whether the last watch has lost its connection at once.
+    was_cut: bool,
 }
 
 impl WatchRefusals {
@@ -186,8 +188,8 @@ impl Heartbeat {
 
     /// Waits until `next`, or until the store reports a change of the lease. The last request has taken `latency`.
     ///
-    /// A store that closes the connection may have restarted without its data. If the connection was open for a while,
-    /// this returns at once, so that the next renewal shows whether the lease still exists.
+    /// A store that closes the connection may have restarted without its data. So this returns early then, and the next
+    /// renewal shows whether the lease still exists. If each watch fails at once, only the first one causes such a renewal.
     fn sleep(&self, next: BootInstant, latency: Duration, refusals: &mut WatchRefusals) {
         thread::sleep(self.held_since.after(WATCH_DELAY).left().min(next.left()));
         // A shorter wait is not worth a connection. On a slow store, it would time out and cost the one for renewals. But one
@@ -199,7 +201,12 @@ impl Heartbeat {
         }
         let watched_since = BootInstant::now();
         match self.store.wait(&self.key, &WaitFor::Hold(self.level), Some(next.left())) {
-            Err(error) if error.is_temporary() && BootInstant::now().since(watched_since) > WATCH_DELAY => {}
+            Err(error) if error.is_temporary() && BootInstant::now().since(watched_since) > WATCH_DELAY => {
+                refusals.was_cut = false;
+            }
+            Err(error) if error.kind == ErrorKind::Unreachable && !mem::replace(&mut refusals.was_cut, true) => {
+                thread::sleep(WATCH_DELAY.min(next.left()));
+            }
             Err(error) => {
                 if !error.is_temporary() {
                     refusals.add();

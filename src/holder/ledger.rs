@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader};
+use std::mem;
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex};
@@ -20,7 +21,7 @@ use crate::model::{
     AcquireRequest, CommandExit, Decision, Event, Fence, JobNote, Key, LevelId, Mode, OwnerInfo, Record, Released,
     Timestamp,
 };
-use crate::os::clock::BootInstant;
+use crate::os::clock::{BootInstant, Deadline};
 use crate::os::mutex::lock;
 use crate::os::sys;
 use crate::store::{
@@ -43,7 +44,12 @@ struct Entry {
     exit: Option<CommandExit>,
     /// The success of a job, which counts also after the end of its lease.
     success: Option<Success>,
+    /// From when on an outage explains that the store lacks the level: from its deadline, or from the second try of its release.
+    /// `None` stands for a time in the past.
+    #[serde(skip)]
+    in_doubt_from: Option<BootInstant>,
     /// Whether a release was sent. It may have taken effect.
+    #[serde(skip)]
     was_sent: bool,
     /// Whether the store has answered it. The entry stays, because a release is repeated after a late answer.
     is_released: bool,
@@ -67,6 +73,20 @@ struct Success {
 }
 
 impl Entry {
+    const fn new(key: Key, level: LevelId, ttl: Duration) -> Self {
+        Self {
+            key,
+            level,
+            ttl,
+            exit: None,
+            success: None,
+            in_doubt_from: None,
+            was_sent: false,
+            is_released: false,
+            grant: None,
+        }
+    }
+
     /// Returns for how long a release is of use: until the lease expires, or as long as later runs need its success.
     fn lifetime(&self) -> Duration {
         let Some(exit) = self.exit.as_ref().filter(|_| self.success.is_some()) else { return self.ttl };
@@ -151,6 +171,10 @@ impl Ledger {
     }
 }
 
+fn find(entries: &mut [Entry], level: LevelId) -> Option<&mut Entry> {
+    entries.iter_mut().find(|entry| entry.level == level)
+}
+
 /// A store whose requests and releases change a [`Ledger`].
 struct ListingStore {
     store: Arc<dyn Store>,
@@ -159,32 +183,23 @@ struct ListingStore {
 
 impl Store for ListingStore {
     fn acquire(&self, cx: Cx, key: &Key, request: &AcquireRequest) -> Result<Decision, StoreError> {
-        let AcquireRequest { level, .. } = *request;
+        let (level, ttl) = (request.level, request.ttl.unwrap_or_default());
+        let deadline = Deadline::of_lease(BootInstant::now(), ttl);
         let was_listed = self.ledger.change(|entries| {
-            let was_listed = entries.iter().any(|entry| entry.level == level);
+            let was_listed = find(entries, level).is_some();
             if !was_listed {
-                let (key, ttl) = (key.clone(), request.ttl.unwrap_or_default());
-                entries.push(Entry {
-                    key,
-                    level,
-                    ttl,
-                    exit: None,
-                    success: None,
-                    was_sent: false,
-                    is_released: false,
-                    grant: None,
-                });
+                entries.push(Entry::new(key.clone(), level, ttl));
             }
             was_listed
         });
         let decision = self.store.acquire(cx, key, request);
         match &decision {
             Ok(Decision::Granted { grant, .. }) => {
-                let mut entries = lock(&self.ledger.entries);
                 let is_job = level == request.lease && request.mode == Mode::Exclusive;
-                if is_job && let Some(entry) = entries.iter_mut().find(|entry| entry.level == level) {
-                    entry.grant =
-                        Some(JobGrant { fence: grant.fence, info: request.info.clone(), at: BootInstant::now() });
+                if is_job && let Some(entry) = find(&mut lock(&self.ledger.entries), level) {
+                    let (info, at) = (request.info.clone(), BootInstant::now());
+                    entry.grant = Some(JobGrant { fence: grant.fence, info, at });
+                    entry.in_doubt_from = Some(deadline.moment());
                 }
             }
             Err(error) if error.maybe_done || was_listed => {}
@@ -196,25 +211,31 @@ impl Store for ListingStore {
 
     fn release(&self, cx: Cx, key: &Key, level: LevelId, exit: Option<&CommandExit>) -> Result<Released, StoreError> {
         let began = BootInstant::now();
-        let (success, is_repeated) = self.ledger.change(|entries| {
-            let Some(entry) = entries.iter_mut().find(|entry| entry.level == level) else { return (None, false) };
-            entry.set_exit(exit.cloned());
-            entry.is_released = false;
-            (entry.success.clone(), std::mem::replace(&mut entry.was_sent, true))
+        self.ledger.change(|entries| {
+            if let Some(entry) = find(entries, level) {
+                entry.set_exit(exit.cloned());
+                entry.is_released = false;
+                if mem::replace(&mut entry.was_sent, true) {
+                    entry.in_doubt_from = None;
+                }
+            }
         });
         let mut released = self.store.release(cx, key, level, exit)?;
+        // Without an outage, the store has lost the lease while the command ran, and the caller has to know that.
+        let is_in_doubt = |entry: &&mut Entry| entry.in_doubt_from.is_none_or(|from| from.left().is_zero());
+        let success =
+            find(&mut lock(&self.ledger.entries), level).filter(is_in_doubt).and_then(|it| it.success.clone());
         if let (Released::NotYours, Some(Success { release, ended })) = (released, success) {
             let ago = BootInstant::now().since(BootInstant::since_boot(ended));
             let note = Edit::NoteJob(JobNote::Success { release: Box::new(release), ago });
             self.store.edit(cx.rest_since(began), key, &note)?;
-            // Without an outage, the store has lost the lease while the command ran, and the caller has to know that.
-            if is_repeated {
-                released = Released::Freed;
-            }
+            released = Released::Freed;
         }
         self.ledger.change(|entries| {
             entries.retain(|entry| entry.level != level || entry.success.is_some());
-            entries.iter_mut().filter(|entry| entry.level == level).for_each(|entry| entry.is_released = true);
+            if let Some(entry) = find(entries, level) {
+                entry.is_released = true;
+            }
         });
         Ok(released)
     }
@@ -224,7 +245,11 @@ impl Store for ListingStore {
     }
 
     fn renew(&self, cx: Cx, key: &Key, level: LevelId, ttl: Duration) -> Result<Renewal, StoreError> {
-        self.store.renew(cx, key, level, ttl)
+        let renewal = self.store.renew(cx, key, level, ttl)?;
+        if let Some(entry) = find(&mut lock(&self.ledger.entries), level).filter(|entry| !entry.was_sent) {
+            entry.in_doubt_from = Some(Deadline::of_lease(renewal.counts_from, ttl).moment());
+        }
+        Ok(renewal)
     }
 
     fn edit(&self, cx: Cx, key: &Key, edit: &Edit) -> Result<Edited, StoreError> {

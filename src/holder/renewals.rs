@@ -148,7 +148,7 @@ impl Renewals {
 
     /// Returns why the lease counts as lost.
     fn explain(&self, error: &StoreError) -> String {
-        let silent = BootInstant::now().since(self.deadline.moment().before(self.ttl));
+        let silent = BootInstant::now().since(self.deadline.asked(self.ttl));
         // Milliseconds matter only for short times.
         let millis = if silent < Duration::from_secs(10) { silent.subsec_millis() } else { 0 };
         let silent = humantime::format_duration(Duration::new(silent.as_secs(), millis * 1_000_000));

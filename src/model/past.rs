@@ -41,7 +41,7 @@ impl Record {
         known
     }
 
-    /// Returns whether an event is the expiry of a lease whose success has arrived later.
+    /// Returns whether an event is the expiry of a lease whose success has arrived later. An unlock stays in the history.
     fn is_amended(&self, event: &Event) -> bool {
         event.kind == EventKind::Expired && self.events.iter().any(|other| event.is_amended_by(other))
     }

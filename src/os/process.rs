@@ -65,6 +65,11 @@ impl Process {
         Stat::read(self.in_proc)?.start_if_alive()
     }
 
+    /// Returns whether the process lives, and has one of these names.
+    pub(crate) fn is_named(self, names: &[&std::ffi::CStr]) -> bool {
+        Stat::read(self.in_proc).is_some_and(|stat| !stat.is_dead && names.iter().any(|name| stat.is_named(name)))
+    }
+
     /// Returns the set of signals with this `name` in its status. The set is empty if the process has ended.
     pub(crate) fn signals(self, name: &str) -> SignalMask {
         SignalMask::parse(&read_proc(&format!("{}/status", self.in_proc)).unwrap_or_default(), name)

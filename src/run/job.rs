@@ -27,9 +27,6 @@ use crate::view::json::millis;
 /// How long a run may take to take back an attempt whose command does not start.
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long cron may take to start a run.
-const ON_TIME: Duration = Duration::from_secs(5);
-
 /// The options of a run that matter for its job, besides the rule.
 #[derive(Clone, Copy)]
 pub(super) struct JobOptions {
@@ -52,7 +49,6 @@ pub(super) struct Job {
     pub(super) is_checked: bool,
     /// Whether the last check has found that the run would repeat one that has expired.
     pub(super) follows_expiry: bool,
-    began: HostTime,
     memory: Memory,
     /// The scheduled time that the run is for.
     occurrence: Option<Occurrence>,
@@ -102,7 +98,6 @@ impl Job {
             done_code,
             is_checked: false,
             follows_expiry: false,
-            began: host_time(),
             memory: Memory::default(),
             occurrence: None,
             replacement,
@@ -154,12 +149,7 @@ impl Job {
         if timetable.limits.attempts != Some(1) || self.look.is_some_and(|look| look.was_watched) {
             return Ok(Timestamp::default());
         }
-        let lost_before = store.connections().recovery(Cx::default(), Some(&self.key))?.lost_before;
-        // A run that cron has started on time, and before the loss, has watched that time itself. After a failover, its own
-        // request may be the first one, and so date the loss.
-        let began = self.began.reading();
-        let is_on_time = timetable.calendar.occurrence_at(began).is_some_and(|it| began.since(it.time) < ON_TIME);
-        Ok(if is_on_time && began < lost_before { Timestamp::default() } else { lost_before })
+        Ok(store.connections().recovery(Cx::default(), Some(&self.key))?.lost_before)
     }
 
     /// Returns both clocks. A store may tell its time only together with a record.

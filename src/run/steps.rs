@@ -149,7 +149,9 @@ impl Supervision {
 
     /// Notes with which exit the guardian has to release each key, if dlock cannot do that.
     pub(super) fn set_exits(&self, exit_for: &dyn Fn(&Key) -> Option<CommandExit>) {
-        self.ledger.iter().for_each(|ledger| ledger.set_exits(exit_for));
+        if let Some(ledger) = &self.ledger {
+            ledger.set_exits(exit_for);
+        }
     }
 
     /// Starts the guardian. This must happen before dlock starts a thread or opens a store.

@@ -108,7 +108,6 @@ pub(crate) fn run(name: &str, body: impl FnOnce() + Send + 'static, limit: Durat
         };
     }
     attempt.check_guardians();
-    diagnosis::kill_late_releases(&attempt);
     let end = if waited >= limit {
         let limit = humantime::format_duration(limit);
         let processes = diagnosis::describe(&attempt);
@@ -126,6 +125,7 @@ pub(crate) fn run(name: &str, body: impl FnOnce() + Send + 'static, limit: Durat
         End::Failed(Failure { started: attempt.started, at, description, report: notes.report(), evidence })
     };
     lock(&RUNNING).remove(&attempt.thread_name);
+    diagnosis::kill_late_releases();
     end
 }
 
@@ -165,6 +165,11 @@ impl Attempt {
     /// Returns a text that no other attempt on this machine has.
     pub(crate) fn mark(&self) -> String {
         format!("{}-{}", process::id(), self.thread_name)
+    }
+
+    /// Returns whether this is the mark of an attempt of this process that has ended.
+    pub(crate) fn has_ended(mark: &str) -> bool {
+        mark.strip_prefix(&format!("{}-", process::id())).is_some_and(|name| !lock(&RUNNING).contains_key(name))
     }
 
     pub(crate) fn notes(&self) -> MutexGuard<'_, Notes> {

@@ -71,19 +71,21 @@ pub(crate) fn kill_processes(attempt: &Attempt) {
     }
 }
 
-/// Kills the processes that the runs of an attempt have left behind. They would try to reach its servers for ever.
-pub(crate) fn kill_late_releases(attempt: &Attempt) {
-    let is_left =
-        |process: &PathBuf| read_text(&process.join("comm")) == "lock-release\n" && has_mark(process, attempt);
+/// Kills the processes that the runs of all finished attempts have left behind. They would try to reach their servers for ever.
+pub(crate) fn kill_late_releases() {
+    let is_left = |process: &PathBuf| {
+        read_text(&process.join("comm")) == "lock-release\n"
+            && mark_of(process).is_some_and(|it| Attempt::has_ended(&it))
+    };
     for pid in entries("/proc").filter(is_left).filter_map(|process| process.file_name()?.to_str()?.parse().ok()) {
         // Ignore the error: the process has ended.
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
 }
 
-fn has_mark(process: &Path, attempt: &Attempt) -> bool {
-    let mark = format!("{MARK}={}", attempt.mark());
-    read_text(&process.join("environ")).split('\0').any(|entry| entry == mark)
+fn mark_of(process: &Path) -> Option<String> {
+    let variables = read_text(&process.join("environ"));
+    variables.split('\0').find_map(|entry| entry.strip_prefix(MARK)?.strip_prefix('=')).map(String::from)
 }
 
 /// Returns the remaining time of a process's timer, or `None` if no timer is running.
@@ -116,7 +118,7 @@ fn processes(attempt: &Attempt) -> Vec<Process> {
     for child in entries("/proc/self/task").filter(is_own).flat_map(|thread| children(&thread)) {
         add_tree(child, 0, &mut found);
     }
-    let is_marked = |process: &PathBuf| has_mark(process, attempt);
+    let is_marked = |process: &PathBuf| mark_of(process) == Some(attempt.mark());
     for pid in entries("/proc").filter(is_marked).filter_map(|process| process.file_name()?.to_str()?.parse().ok()) {
         add_tree(pid, 0, &mut found);
     }

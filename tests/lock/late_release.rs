@@ -6,7 +6,7 @@ use nix::sys::signal::Signal::SIGKILL;
 
 use crate::jobs::schedule::yearly;
 use crate::support::slow::{SILENCE, SlowProxy};
-use crate::support::{Running, Store, wait_for};
+use crate::support::{DLOCK, Running, Store, wait_for};
 
 const STAY: &str = "echo ready; cat >/dev/null";
 
@@ -98,4 +98,19 @@ fn a_retry_waits_for_the_success_of_an_expired_attempt(store: &Store) {
     retry.finish().says(75, &["has succeeded"]);
     let jobs: serde_json::Value = serde_json::from_str(&store.run(&["jobs", "--json"]).stdout).expect("JSON");
     assert_eq!(jobs["jobs"][0]["state"], "ok", "{jobs}");
+}
+
+#[test(ci(redis, etcd))]
+fn a_nested_run_that_is_killed_with_its_enclosing_command_frees_its_key(store: &Store) {
+    let inner = format!("trap '' TERM; '{}' run -k 1m inner -- sh -c '{STAY}'", DLOCK.path());
+    let holder = store.holding("k", &["-k", "0.1"], &inner);
+    holder.signal(SIGKILL);
+    store.run(&["run", "-w", "40", "inner", "--", "echo", "in"]).is(0, "in\n", "");
+    holder.finish().died_of(SIGKILL);
+}
+
+#[test(ci(redis))]
+fn a_lease_that_only_has_a_minimum_hold_time_is_short(store: &Store) {
+    assert!(store.run(&["acquire", "--min-hold", "1s", "k"]).status.success());
+    assert!(time_left(store) <= Duration::from_secs(30));
 }

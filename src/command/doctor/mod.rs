@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use self::findings::AcceptedFindings;
 use crate::cli::args;
 use crate::codes::FindingId;
-use crate::config::settings::{LeaseTimes, Settings, ttl_for_release};
+use crate::config::settings::{LeaseTimes, Settings, brief_ttl};
 use crate::config::{self, Origin, Setting};
 use crate::connect::{self, StoredId};
 use crate::exit::{Code, ExitError, ExitStatus};
@@ -196,7 +196,7 @@ impl Report {
                 Err(error) => log::debug!("{error}"),
             }
         }
-        self.try_lock(settings, &*store, ttl_for_release(&times.ttl))
+        self.try_lock(settings, &*store, brief_ttl(&times.ttl))
     }
 
     /// Tries a lock on a server. The diagnosis of a directory has tried all that a lock needs.

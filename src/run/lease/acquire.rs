@@ -293,7 +293,9 @@ fn report_release(
         Ok(Released::NotYours) => {}
         Ok(_) => log_info!(Released, "released '{key}'"),
         Err(error) if ending.is_some_and(CommandExit::must_be_recorded) => {
-            let remedy = if ttl.is_some() { "; a process stays behind and keeps trying" } else { "" };
+            // All other processes of a container end with its first one.
+            let remedy =
+                if ttl.is_some() && std::process::id() != 1 { "; a process stays behind and keeps trying" } else { "" };
             log_error!(
                 NotReleased,
                 "cannot record the success of '{key}', so the job may count as failed: {error}{remedy}"

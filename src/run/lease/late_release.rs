@@ -21,6 +21,9 @@ use crate::store::{Cx, OpenMode, StoreError};
 /// wrong passwords.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(8);
 
+/// The longest pause while the store is down. The retry of a job waits only a heartbeat for a success.
+const MAX_PAUSE: Duration = Duration::from_secs(4);
+
 /// Leaves a process behind for the releases that dlock owes. The guardian calls this once dlock and all work have ended.
 ///
 /// Errors are ignored: nobody could read them, and the leases end by themselves.
@@ -58,7 +61,7 @@ pub(crate) fn persist(settings: &Settings, ledger: &Arc<Ledger>) {
                 clock::sleep(refusal_pause);
                 refusal_pause = refusal_pause.saturating_mul(2);
             }
-            Err(_) => holder::backoff(MAX_BACKOFF),
+            Err(_) => holder::backoff((BootInstant::now().since(began) / 4).clamp(MAX_BACKOFF, MAX_PAUSE)),
             Ok(()) => {}
         }
         ledger.forget_outdated(BootInstant::now().since(began));

@@ -53,6 +53,15 @@ impl<C: PooledConnection> ConnectionPool<C> {
         Some(idle.remove(index))
     }
 
+    /// Returns whether there are idle connections, and the server has closed all of them.
+    #[cfg(feature = "redis")]
+    pub(in crate::store) fn is_closed(&self) -> bool {
+        let mut idle = lock(&self.trusted);
+        let had_some = !idle.is_empty();
+        idle.retain_mut(C::is_usable);
+        had_some && idle.is_empty()
+    }
+
     /// Returns a connection that has just answered to the pool.
     pub(in crate::store) fn keep(&self, cx: Cx, connection: C) {
         // Another try was faster, maybe because this connection leads to a former primary.

@@ -83,9 +83,9 @@ end
 -- with a grace, in which the server grants no key, and holders put their leases back: see revive().
 --
 -- `life_id` is nil if the server does not tell.
-local life_id, grace_end
+local life_id, life_began, grace_end
 do
-  local GRACE, GRACE_IF_EMPTY = 25e6, 3e6
+  local GRACE, GRACE_IF_EMPTY, FASTEST_FAILOVER = 25e6, 3e6, 3e6
   local LONGEST_LOAD = 600 -- seconds
 
   local known_life = table.remove(ARGV)
@@ -107,35 +107,42 @@ do
   local about = server ~= '' and info('server') or ''
   local run, uptime = about:match('run_id:(%x+)'), tonumber(about:match('uptime_in_seconds:(%-?%d+)') or 0)
   local former_master = replication:match('master_replid2:0*(%x*)') or ''
-  life_id = run and run .. former_master
-  local stored = life_id and redis.pcall('HMGET', server, 'life', 'grace_end', 'lost_before', 'empty_since') or {}
-  grace_end = tonumber(stored[2]) or 0
+  local is_promoted = former_master ~= ''
+  local stored = run and redis.pcall('HMGET', server, 'life', 'began', 'grace_end', 'lost_before', 'is_empty') or {}
+  -- A master without replicas forgets its former master after a while.
+  local is_same_run = stored[1] and stored[1]:sub(1, #run) == run
+  life_id = is_same_run and not is_promoted and stored[1] or run and run .. former_master
+  life_began, grace_end = tonumber(stored[2]) or 0, tonumber(stored[3]) or 0
   -- The writes before this time may be missing.
-  local lost_before = tonumber(stored[3]) or 0
-  local empty_since = tonumber(stored[4])
+  local lost_before, is_empty = tonumber(stored[4]) or 0, stored[5] == '1'
 
-  local is_news = life_id and stored[1] ~= life_id
-  if is_news then
+  local function begin_life()
     -- The uptime has whole seconds. No server tells when it was promoted, or when it has finished loading its data.
-    local began = math.min(now, (math.floor(now / 1e6) - uptime + 1) * 1e6)
-    if former_master ~= '' or uptime < LONGEST_LOAD and info('errorstats'):find('LOADING', 1, true) then began = now end
-    empty_since = nil
-    if former_master == '' and not stored[1] then
-      grace_end, empty_since = began + GRACE_IF_EMPTY, began
-    elseif former_master ~= '' or not info('persistence'):find('aof_enabled:1', 1, true) then
-      grace_end, lost_before = began + GRACE, began
+    local is_dated = not is_promoted and not (uptime < LONGEST_LOAD and info('errorstats'):find('LOADING', 1, true))
+    life_began = is_dated and math.min(now, (math.floor(now / 1e6) - uptime + 1) * 1e6) or now
+    is_empty = not is_promoted and not stored[1]
+    if is_promoted then
+      -- The first request may be that of a job, days after the failover. So its own time must not count as lost.
+      grace_end, lost_before = life_began + GRACE, stored[1] and life_began - FASTEST_FAILOVER or 0
+    elseif is_empty then
+      grace_end = life_began + GRACE_IF_EMPTY
+    elseif not info('persistence'):find('aof_enabled:1', 1, true) then
+      grace_end, lost_before = life_began + GRACE, life_began
     end
   end
+
+  local is_news = life_id and stored[1] ~= life_id
+  if is_news then begin_life() end
   -- An empty server looks like a new one, until a client has known another life.
-  if empty_since and known_life ~= '' and known_life ~= life_id then
-    is_news, grace_end, lost_before, empty_since = true, empty_since + GRACE, empty_since, nil
+  if is_empty and known_life ~= '' and known_life ~= life_id then
+    is_news, grace_end, lost_before, is_empty = true, life_began + GRACE, life_began, false
   end
   -- A mere question leaves no trace, unless the grace counts from it.
-  if is_news and (op ~= 'server' or lost_before > 0) then
-    local written = redis.pcall('HSET', server, 'life', life_id, 'grace_end', int(grace_end), 'lost_before',
-      int(lost_before), 'empty_since', empty_since and int(empty_since) or '')
+  if is_news and (op ~= 'server' or not is_empty) then
+    local written = redis.pcall('HSET', server, 'life', life_id, 'began', int(life_began), 'grace_end', int(grace_end),
+      'lost_before', int(lost_before), 'is_empty', is_empty and 1 or 0)
     -- A grace that begins anew with each request would never end.
-    if type(written) == 'table' and former_master ~= '' then grace_end, lost_before = 0, 0 end
+    if type(written) == 'table' and is_promoted then grace_end, lost_before = 0, 0 end
   end
   -- The clock may have been set back.
   if grace_end > now + GRACE then grace_end = 0 end
@@ -267,10 +274,9 @@ end
 -- Returns whether the key stays until a user forgets it.
 local function is_kept() return fields.schedule ~= nil or fields.sequence ~= nil end
 
--- Returns until when runs with --once-per need the `success` in a record, or 0.
-local function needed_until(success)
-  local period = success and success:match('once_per_ms\\":(%d+)')
-  return period and tonumber(cjson.decode(success).at) + period * 1000 or 0
+-- Returns until when runs with --once-per need the last success of a record, or 0.
+local function needed_until(success, period_ms)
+  return success and period_ms and tonumber(cjson.decode(success).at) + period_ms * 1000 or 0
 end
 
 -- Returns for how many seconds a key is kept that has just become free. `values` are the fields of its record.
@@ -880,7 +886,6 @@ do
     local last, values = tonumber(signs[2] or 0), {}
     for at = 1, #found, 2 do
       values[found[at]] = found[at + 1]
-      if found[at] == 'success' then last = math.max(last, needed_until(found[at + 1])) end
       if found[at] == 'layout' and tonumber(found[at + 1]) > LAYOUT then return end
       if found[at]:sub(1, 2) == 'h:' then
         local is_read, hold = pcall(cjson.decode, found[at + 1])
@@ -889,7 +894,7 @@ do
         last = math.max(last, ends_at(hold))
       end
     end
-    return last, values
+    return math.max(last, needed_until(values.success, values.period_ms)), values
   end
 
   -- Sets a TTL on keys whose holders and waiters all died and that no caller has requested since.
@@ -1192,7 +1197,9 @@ do
   -- Adds a hold without levels. Returns false if another holder has had the key since its grant.
   local function put_back(hold)
     local token = tonumber(hold.fence)
-    if has_ended(hold) or hold.mode == 'exclusive' and fence > token then return false end
+    -- Tokens come from the clock, so only a grant in this life raises the fence beyond its beginning.
+    local was_granted = fence > token and (hold.mode == 'exclusive' or fence >= life_began)
+    if was_granted or has_ended(hold) then return false end
     for _, other in ipairs(holds) do
       -- A holder with a lower token had ended before this grant, and only the old data has revived it.
       if exclude(hold, other) and not (is_in_grace and tonumber(other.fence) < token) then return false end
@@ -1217,7 +1224,7 @@ do
 
   -- Stores a level again that an earlier life of the server has granted. `text` is its hold, as the caller has last seen it.
   --
-  -- Each process revives its own level. That of a script has no process, so the runs inside it revive it.
+  -- The first level comes back with any other. It may have no process, and the end of the other must not end the lease.
   function revive(id, ttl, lease, text)
     local hold, former = find(lease), cjson.decode(text)
     local levels = former.levels
@@ -1228,8 +1235,7 @@ do
       return {'not yours'}
     end
     for _, level in ipairs(levels) do
-      local is_of_script = level.id == lease and former.entered and not hold.ending
-      if (level.id == id or is_of_script) and not find_level(level.id) then
+      if (level.id == id or level.id == lease and not hold.ending) and not find_level(level.id) then
         level.ticket = next_ticket()
         table.insert(hold.levels, level.id == lease and 1 or #hold.levels + 1, level)
         if level.step then fence = math.max(fence, tonumber(level.step.fence)) end
@@ -1661,9 +1667,11 @@ end
 if fence ~= tonumber(fields.fence or 0) then changed.fence = int(fence) end
 if last_ticket ~= tonumber(fields.last_ticket or 0) then changed.last_ticket = int(last_ticket) end
 for what, value in pairs(counts) do changed[what] = int(value) end
+-- The success of a run without --once-per counts for that option, too. So the period is kept apart.
+changed.period_ms = changed.success and changed.success:match('once_per_ms\\":(%d+)') or changed.period_ms
 
 -- A voter keeps the fence of a free key, too. Proposed fences come from the clocks of callers, which differ.
-local needed = needed_until(changed.success or fields.success)
+local needed = needed_until(changed.success or fields.success, changed.period_ms or fields.period_ms)
 local stays = #holds > 0 or #fit > 0 or watcher ~= nil or node ~= nil or is_kept() or now < needed
 local last = int(last_end())
 

@@ -197,7 +197,9 @@ impl Store for RedisStore {
         let counts_from = BootInstant::now();
         let args = [&*level.secret(), &micros(ttl)];
         let reply = self.run_on_level(self.durable(cx), key, level, "renew", &args);
-        reply.iter().for_each(|reply| self.note_level(level, reply, counts_from, ttl));
+        if let Ok(reply) = &reply {
+            self.note_level(level, reply, counts_from, ttl);
+        }
         let result = reply.and_then(|reply| reply.read(Reply::renewed)).map_err(|failure| self.store_error(failure))?;
         Ok(Renewal { result, counts_from })
     }

@@ -124,6 +124,11 @@ impl ConnectionPool {
         lock(&self.idle).get(server)?.take(None, reserved)
     }
 
+    /// Returns whether `server` has closed all idle connections since their last use.
+    pub(super) fn is_closed(&self, server: &Endpoint) -> bool {
+        lock(&self.idle).get(server).is_some_and(pool::ConnectionPool::is_closed)
+    }
+
     /// Returns a connection to the pool.
     pub(super) fn keep(&self, cx: Cx, connection: Connection) {
         lock(&self.idle).entry(connection.server.clone()).or_default().keep(cx, connection);

@@ -19,7 +19,7 @@ const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-const LOCK_SCRIPT_SHA1: &str = "c321ab896922f4200f017401e91f26d60f65b066";
+const LOCK_SCRIPT_SHA1: &str = "64dd621ce1499cb78c906de748c589bc8e769acb";
 
 impl RedisStore {
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.
@@ -74,7 +74,9 @@ impl RedisStore {
     ) -> Result<ScriptReply, RequestError> {
         let home = self.router.home_of(self.slot(key), options.until)?;
         let reply = self.send_script(options, |eval| self.script_request(eval, key, op, args))?;
-        reply.life.iter().for_each(|life| self.note_life(home, life));
+        if let Some(life) = &reply.life {
+            self.note_life(home, life);
+        }
         Ok(reply)
     }
 

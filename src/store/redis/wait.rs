@@ -2,6 +2,7 @@
 //!
 //! A waiter sleeps on its own list (`BLPOP`), at most until the next end of a lease that the record names.
 
+use std::io;
 use std::time::Duration;
 
 use redis::{Value, cmd};
@@ -145,7 +146,9 @@ impl RedisStore {
         let (sent, limit) = (BootInstant::now(), *lock(&self.waiter_timeout));
         let reply = self.request_key(key, request, if waits { within.min(limit) } else { within });
         let heard = BootInstant::now();
-        reply.iter().for_each(|reply| self.note_level(request.level, reply, sent, request.ttl.unwrap_or_default()));
+        if let Ok(reply) = &reply {
+            self.note_level(request.level, reply, sent, request.ttl.unwrap_or_default());
+        }
         *lock(&self.waiter_timeout) = match &reply {
             Ok(_) => WAITER_TIMEOUT.max(heard.since(sent) * 2),
             Err(failure) if failure.is_timeout() => within.min(limit).max(WAITER_TIMEOUT) * 3 / 2,
@@ -336,6 +339,10 @@ impl RedisStore {
         reserved: usize,
     ) -> Result<Value, RequestError> {
         let pool = &self.router.pool;
+        // The server may have restarted, and then the holder has to renew at once.
+        if reserved > 0 && pool.is_closed(server) {
+            return Err(RequestError::Io(io::ErrorKind::UnexpectedEof.into()));
+        }
         let mut connection = match pool.take_idle(server, reserved) {
             Some(connection) => connection,
             None => pool.open(server, until.after(grace))?,

@@ -228,6 +228,8 @@ fn a_success_is_not_evicted_while_runs_need_it() {
         let store = Store::on(Server::start(REDIS, &LIMIT));
         let job = || store.run(&["run", "--once-per", "1h", "k", "--", "echo", "in"]);
         job().is(0, "in\n", "");
+        // This success counts, too.
+        store.run(&["run", "k", "--", "true"]).is(0, "", "");
         for _ in 0..2 {
             evict(&[store.server()]);
             job().says(75, &["has succeeded"]);

@@ -80,6 +80,49 @@ fn an_empty_server_waits_three_seconds_unless_a_client_has_known_it_before() {
     });
 }
 
+#[test(ci(redis), calm)]
+fn a_holder_notices_a_restart_just_after_its_grant() {
+    on_a_server(&[], |store| {
+        let holder = store.hold("k");
+        holder.freeze();
+        crash(store);
+        holder.signal(SIGCONT);
+        store.run(&["run", "-n", "other", "--", "true"]).is(0, "", "");
+        assert_eq!(holders(store), [i64::from(holder.pid().as_raw())]);
+        holder.finish().is(0, "", "");
+    });
+}
+
+#[test(ci(redis))]
+fn a_reader_does_not_come_back_after_a_writer() {
+    on_a_server(&[], |store| {
+        let mut reader = store.holding("k", &["--shared"], STAY);
+        reader.freeze();
+        crash(store);
+        store.run(&["run", "k", "--", "true"]).is(0, "", "");
+        reader.signal(SIGCONT);
+        assert_eq!(reader.read_line(), None, "the command is stopped without being asked");
+        reader.finish().says(76, &["lost 'k'"]);
+    });
+}
+
+#[test(ci(redis))]
+fn an_unlock_waits_for_a_holder_that_may_come_back() {
+    on_a_server(&[], |store| {
+        save(store);
+        let mut holder = store.hold("k");
+        holder.freeze();
+        crash(store);
+        let unlock = Running::start(&mut store.dlock(&["unlock", "--yes", "k"]));
+        wait_for("the question", || {
+            store.server().try_ask(&["HGET", "dlock:server", "lost_before"]).is_ok_and(|at: Option<u64>| at > Some(0))
+        });
+        holder.signal(SIGCONT);
+        assert_eq!(holder.read_line(), None, "the command is stopped without being asked");
+        assert_eq!([holder.finish().status.code(), unlock.finish().status.code()], [Some(76), Some(0)]);
+    });
+}
+
 #[test(ci(redis))]
 fn a_server_that_has_reloaded_its_append_only_file_has_no_grace() {
     on_a_server(&["--appendonly", "yes"], |store| {
@@ -133,6 +176,22 @@ fn a_nested_run_and_its_enclosing_run_both_come_back() {
         wait_for("both levels", || levels() == 2);
         holder.finish().is(0, "", "");
         assert_eq!(holders(store), [0; 0]);
+    });
+}
+
+#[test(ci(redis))]
+fn a_nested_run_that_comes_back_first_does_not_end_the_lease() {
+    on_a_server(&[], |store| {
+        let inner =
+            format!("'{}' run k -- sh -c 'echo ready; read line'; echo left; cat", crate::support::DLOCK.path());
+        let mut holder = store.holding("k", &[], &inner);
+        holder.freeze();
+        crash(store);
+        holder.write_line("");
+        assert_eq!(holder.read_line().as_deref(), Some("left"));
+        assert_eq!(store.status("k")["held"], true);
+        holder.signal(SIGCONT);
+        holder.finish().is(0, "", "");
     });
 }
 

@@ -21,7 +21,7 @@ const MEMBERSHIP_SCRIPT: &str = include_str!("membership.lua");
 const KEPT: Duration = Duration::from_hours(30 * 24);
 
 /// The fields of a record that exist while the key is free, besides those of its job.
-const KEPT_FIELDS: [&str; 13] = [
+const KEPT_FIELDS: [&str; 14] = [
     "fence",
     "layout",
     "last_ticket",
@@ -29,6 +29,7 @@ const KEPT_FIELDS: [&str; 13] = [
     "expiries",
     "evictions",
     "success",
+    "period_ms",
     "secondary_success",
     "sequence",
     "removed",
