@@ -24,6 +24,8 @@ mod setup;
 #[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
 mod slow;
 mod store_id;
+#[cfg(all(feature = "etcd", feature = "kubernetes", feature = "redis", feature = "s3"))]
+mod survival;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod takeover;
 #[cfg(all(feature = "redis", feature = "postgres", feature = "mysql", feature = "nats"))]

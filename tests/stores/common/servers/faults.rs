@@ -61,6 +61,19 @@ fn thaw(kind: &str, store: &Store) {
     }
 }
 
+#[cfg(all(feature = "kubernetes", feature = "s3"))]
+#[test(all(postgres, mysql, nats, etcd))]
+fn holders_survive_a_long_restart(kind: &str) {
+    use crate::stores::common::survival::{DOWNTIME, holders_survive};
+    on_own_server(kind, |mut store| {
+        holders_survive(&mut store, "k", |store| {
+            kill(kind, store);
+            thread::sleep(DOWNTIME);
+            start_again(kind, store);
+        });
+    });
+}
+
 #[test(ci(postgres, mysql, nats, etcd), calm)]
 fn a_server_restart_costs_no_client_its_key_or_its_place_and_fences_rise(kind: &str) {
     // The lease has to outlast the restart, for which MySQL takes more than ten seconds on a busy machine.
