@@ -5,24 +5,26 @@ use std::time::{Duration, SystemTime};
 
 use crate::support::redis::{Cluster, REDIS, Sentinels, Setup};
 use crate::support::slow::{SILENCE, SlowProxy};
-use crate::support::{Store, has, kubernetes, s3, wait_for};
+use crate::support::{Running, Store, has, kubernetes, s3, wait_for};
 
 /// The default ttl, and the longest time between two renewals.
 const TTL: Duration = Duration::from_mins(3);
 const HEARTBEAT: Duration = Duration::from_secs(8);
 
-/// Checks that six holders keep their keys through an `outage`. They begin at different phases of a heartbeat.
-pub(super) fn holders_survive(store: &mut Store, name: &str, outage: impl FnOnce(&mut Store)) {
-    let keys = [1, 2, 3, 4, 5, 6].map(|number| format!("{name}-{number}"));
-    let holders = keys.each_ref().map(|key| {
+const KEYS: [&str; 6] = ["k1", "k2", "k3", "k4", "k5", "k6"];
+
+/// Starts a holder of each key, at different phases of a heartbeat.
+fn start_holders(store: &Store) -> [Running; 6] {
+    KEYS.map(|key| {
         thread::sleep(HEARTBEAT / 6);
         store.holding(key, &[], "echo ready; cat >/dev/null")
-    });
-    outage(store);
-    harness::finish_round();
+    })
+}
+
+fn await_renewals(store: &Store) {
     // etcd tells only whole seconds.
     let renewed_until = SystemTime::now() + TTL - Duration::from_secs(1);
-    for key in &keys {
+    for key in KEYS {
         wait_for("a renewal", || {
             let status = store.run(&["status", "--json", key]).stdout;
             let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
@@ -30,32 +32,40 @@ pub(super) fn holders_survive(store: &mut Store, name: &str, outage: impl FnOnce
             until.and_then(Result::ok).is_some_and(|until| until > renewed_until)
         });
     }
+    harness::finish_round();
+}
+
+/// Checks that six holders keep their keys through an `outage`.
+pub(super) fn holders_survive(store: &mut Store, outage: impl FnOnce(&mut Store)) {
+    let holders = start_holders(store);
+    outage(store);
+    await_renewals(store);
     for holder in holders {
         holder.finish().is(0, "", "");
     }
 }
 
-#[test(all(every_server))]
+#[test(all(redis, valkey, sentinel, cluster, ring, postgres, mysql, nats, etcd, kubernetes, s3))]
 fn holders_survive_a_silent_store_that_is_slow_afterwards(store: &Store) {
-    thread::scope(|scope| {
-        for seconds in [20, 60, 120] {
-            scope.spawn(move || {
-                let proxy = SlowProxy::before(store);
-                holders_survive(&mut Store::new().at_url(proxy.store.url()), &seconds.to_string(), |_| {
-                    proxy.delay(SILENCE);
-                    thread::sleep(Duration::from_secs(seconds));
-                    proxy.delay(Duration::from_secs(3));
-                });
-            });
-        }
-    });
+    let proxy = SlowProxy::before(store);
+    let holders = start_holders(&proxy.store);
+    for seconds in [20, 60, 120] {
+        proxy.delay(SILENCE);
+        thread::sleep(Duration::from_secs(seconds));
+        proxy.delay(Duration::from_secs(3));
+        await_renewals(proxy.bypass(store));
+    }
+    proxy.delay(Duration::ZERO);
+    for holder in holders {
+        holder.finish().is(0, "", "");
+    }
 }
 
 #[test(all(redis))]
 fn holders_survive_a_failover_at_the_defaults_of_sentinel() {
     if has(REDIS) {
         let mut group = Sentinels::start(REDIS, &Setup { down_after: Duration::from_secs(30), ..Setup::default() });
-        holders_survive(&mut Store::new().at(&group.url()), "k", |_| {
+        holders_survive(&mut Store::new().at(&group.url()), |_| {
             let old = group.kill_master();
             group.await_failover(old);
         });
@@ -66,8 +76,8 @@ fn holders_survive_a_failover_at_the_defaults_of_sentinel() {
 fn holders_survive_a_failover_at_the_defaults_of_a_cluster() {
     if has(REDIS) {
         let mut cluster = Cluster::start(REDIS, &Setup { down_after: Duration::from_secs(15), ..Setup::default() });
-        holders_survive(&mut Store::new().at(&cluster.url()), "k", |_| {
-            let old = cluster.master_of("dlock:{k-1}:record");
+        holders_survive(&mut Store::new().at(&cluster.url()), |_| {
+            let old = cluster.master_of("dlock:{k1}:record");
             cluster.nodes[old].kill();
             cluster.await_failover(old);
         });
@@ -80,7 +90,7 @@ pub(super) const DOWNTIME: Duration = Duration::from_secs(40);
 #[test(all(kubernetes))]
 fn holders_survive_a_restart_of_the_api_server() {
     let Some(mut server) = kubernetes::is_installed().then(kubernetes::Server::start) else { return };
-    holders_survive(&mut Store::on_kubernetes(&server), "k", |_| {
+    holders_survive(&mut Store::on_kubernetes(&server), |_| {
         server.kill();
         thread::sleep(DOWNTIME);
         server.start_again();
@@ -90,7 +100,7 @@ fn holders_survive_a_restart_of_the_api_server() {
 #[test(all(s3))]
 fn holders_survive_a_restart_of_minio() {
     let Some(mut server) = s3::Server::start(s3::MINIO) else { return };
-    holders_survive(&mut Store::on_s3(&server), "k", |_| {
+    holders_survive(&mut Store::on_s3(&server), |_| {
         server.kill();
         thread::sleep(DOWNTIME);
         server.start_again();

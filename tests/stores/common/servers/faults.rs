@@ -66,7 +66,7 @@ fn thaw(kind: &str, store: &Store) {
 fn holders_survive_a_long_restart(kind: &str) {
     use crate::stores::common::survival::{DOWNTIME, holders_survive};
     on_own_server(kind, |mut store| {
-        holders_survive(&mut store, "k", |store| {
+        holders_survive(&mut store, |store| {
             kill(kind, store);
             thread::sleep(DOWNTIME);
             start_again(kind, store);
