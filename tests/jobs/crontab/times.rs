@@ -30,7 +30,10 @@ fn a_restart_makes_up_only_for_a_time_whose_window_is_open() {
     let store = Store::new();
     let hosts = Hosts::at(&store, "02:00");
     hosts.write(&format!("# dlock: late\n50 2 * * * {NOTE}\n# dlock: k\n0 3 * * * {NOTE}\n"));
-    hosts.start("web1").stop();
+    let first = hosts.start("web1");
+    hosts.await_due("late", "2025-03-01T02:50");
+    hosts.await_due("k", "2025-03-01T03:00");
+    first.stop();
     hosts.set("03:09");
     assert!(hosts.run(&["cron", "crontab", "--dry-run"]).stdout.contains(" now\n"));
     let running = hosts.start("web1");
