@@ -109,6 +109,17 @@ fn a_nested_run_that_is_killed_with_its_enclosing_command_frees_its_key(store: &
     holder.finish().died_of(SIGKILL);
 }
 
+#[test(ci(redis), calm)]
+fn an_enclosing_run_does_not_wait_for_the_process_that_stays_behind(store: &Store) {
+    let proxy = SlowProxy::before(store);
+    let inner =
+        format!("'{}' --store '{}' run --ttl 3 --once-per 1h inner -- sh -c '{STAY}'", DLOCK.path(), proxy.store.url());
+    let directory = Store::new();
+    let outer = directory.holding("k", &["--wait-for-background"], &inner);
+    proxy.delay(SILENCE);
+    outer.finish().says(0, &["cannot record the success of 'inner'", "keeps trying"]);
+}
+
 #[test(ci(redis))]
 fn a_lease_that_only_has_a_minimum_hold_time_is_short(store: &Store) {
     assert!(store.run(&["acquire", "--min-hold", "1s", "k"]).status.success());

@@ -94,3 +94,11 @@ fn a_success_without_its_lease_is_recorded_after_an_unknown_error() {
         near.run(&["run", "k", "--once-per", "1h", "--", "true"]).says(75, &["has succeeded"]);
     });
 }
+
+#[test(ci(redis))]
+fn a_success_does_not_count_if_the_lease_was_deleted_without_an_outage(store: &Store) {
+    let job = job(store, "60");
+    store.server().ask(&["FLUSHALL"]);
+    job.finish().says(76, &["'k'"]);
+    store.run(&["run", "k", "--once-per", "1h", "--", "echo", "again"]).is(0, "again\n", "");
+}
