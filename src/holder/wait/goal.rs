@@ -39,6 +39,7 @@ pub(crate) trait Goal: Send + 'static {
 }
 
 /// The result of a request.
+#[expect(clippy::large_enum_variant, reason = "a result is moved once, and never stored")]
 pub(crate) enum TryResult<F = Infallible> {
     Done(Answer<F>),
     /// Another request has to follow at once.
