@@ -219,11 +219,14 @@ impl Record {
     fn expire(&mut self, clock: &dyn Clock, id: LevelId) -> Released {
         self.prune(clock, None);
         let now = clock.now().before(self.grace);
-        let level = self.holders.iter_mut().flat_map(|holder| &mut holder.levels).find(|level| level.id == id);
-        let result = level.map_or(Released::NotYours, |level| {
-            level.until = Some(now);
-            Released::Freed
-        });
+        let mut result = Released::NotYours;
+        for holder in &mut self.holders {
+            if let Some(level) = holder.levels.iter_mut().find(|level| level.id == id) {
+                // The history must not show the expiry before the grant.
+                level.until = Some(now.max(holder.granted_at));
+                result = Released::Freed;
+            }
+        }
         self.prune(clock, None);
         self.offer(clock.now());
         result
