@@ -165,13 +165,13 @@ fn without_a_majority_no_command_starts_and_running_ones_end_before_their_leases
         on_nodes(3, |nodes, store| {
             let script = "echo ready; sleep 100 & trap '' TERM; while :; do sleep 1; done";
             let holder = store.holding("k", &SHORT, script);
-            let tree = child_of(holder.pid().as_raw());
+            let command = child_of(child_of(holder.pid().as_raw()));
             nodes.0[1..].iter_mut().for_each(disable);
             let start = Instant::now();
             let newcomer = ["--store-timeout", "700ms", "run", "k", "--", "true"];
             let names = [1, 2].map(|index| format!("node {} ({}:{PORT})", index + 1, nodes.0[index].host));
             store.run(&newcomer).says(69, &[&names[0], &names[1], words]);
-            wait_for("the end of the tree", || !is_alive(tree));
+            wait_for("the end of the command", || !is_alive(command));
             assert_within!(start, Duration::from_secs(2));
             holder.finish().without_kill_warning().says(76, &["lost 'k'", &names[0], words]);
         });
