@@ -21,8 +21,13 @@ impl RedisStore {
         let options = if is_mark { self.options(cx) } else { self.durable(cx) };
         if let JobNote::Start { level, starts } = note {
             // A start only depends on the lease, so it needs no read.
-            let values = json!({ "starts": json!(starts).to_string() }).to_string();
-            return self.run_script_with(options, key, "start", &[&level.secret(), &values])?.is("noted");
+            let starts = json!(starts).to_string();
+            let values = json!({ "starts": starts }).to_string();
+            let is_noted = self.run_script_with(options, key, "start", &[&level.secret(), &values])?.is("noted")?;
+            if is_noted {
+                self.note_starts(*level, starts);
+            }
+            return Ok(is_noted);
         }
         // Each release changes the results, so other rules would lose races for nothing.
         let results: &[_] = if matches!(note, JobNote::Success { .. }) { &RESULT_FIELDS } else { &[] };

@@ -35,6 +35,8 @@ pub(super) struct Lives {
     known: HashMap<u16, String>,
     /// The last grant or renewal of each level.
     levels: HashMap<LevelId, (Life, Deadline)>,
+    /// The attempts of a job, as the holder of each level has last noted them. Without them, the job could start once too often.
+    starts: HashMap<LevelId, String>,
 }
 
 impl Life {
@@ -72,13 +74,23 @@ impl RedisStore {
 
     /// Remembers a level if the `reply` to a request that was `sent` then has granted or renewed it.
     pub(super) fn note_level(&self, level: LevelId, reply: &ScriptReply, sent: BootInstant, ttl: Duration) {
-        if let Some(life) = reply.life.as_ref().filter(|life| !life.hold.is_empty()) {
-            lock(&self.lives).levels.insert(level, (life.clone(), Deadline::of_lease(sent, ttl)));
+        let Some(life) = reply.life.as_ref().filter(|life| !life.hold.is_empty()) else { return };
+        let levels = &mut lock(&self.lives).levels;
+        // A re-entry may change the terms of the whole lease.
+        for (other, _) in levels.values_mut().filter(|(other, _)| other.lease == life.lease && other.id == life.id) {
+            other.hold.clone_from(&life.hold);
         }
+        levels.insert(level, (life.clone(), Deadline::of_lease(sent, ttl)));
+    }
+
+    pub(super) fn note_starts(&self, level: LevelId, starts: String) {
+        lock(&self.lives).starts.insert(level, starts);
     }
 
     pub(super) fn forget_level(&self, level: LevelId) {
-        lock(&self.lives).levels.remove(&level);
+        let mut lives = lock(&self.lives);
+        lives.levels.remove(&level);
+        lives.starts.remove(&level);
     }
 
     /// Runs an operation on a level. If a new life of the server lacks that level, this revives it, and runs the operation again.
@@ -99,7 +111,8 @@ impl RedisStore {
         if former.id == life.id || left.is_zero() {
             return Ok(reply);
         }
-        let revival = [&*level.secret(), &micros(left), &former.lease, &former.hold];
+        let starts = lock(&self.lives).starts.get(&level).cloned().unwrap_or_default();
+        let revival = [&*level.secret(), &micros(left), &former.lease, &former.hold, &starts];
         if self.run_script_with(options, key, "revive", &revival)?.is("not yours")? {
             return Ok(reply);
         }

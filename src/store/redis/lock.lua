@@ -1223,9 +1223,10 @@ do
   end
 
   -- Stores a level again that an earlier life of the server has granted. `text` is its hold, as the caller has last seen it.
+  -- `starts` has the attempts of the job if the level has begun one, and is otherwise ''.
   --
   -- The first level comes back with any other. It may have no process, and the end of the other must not end the lease.
-  function revive(id, ttl, lease, text)
+  function revive(id, ttl, lease, text, starts)
     local hold, former = find(lease), cjson.decode(text)
     local levels = former.levels
     if not hold then
@@ -1242,6 +1243,7 @@ do
       end
     end
     if former.entered and not hold.attended then hold.attended, hold.entered = true, true end
+    if starts ~= '' then set_field('starts', starts) end
     changed['h:' .. lease] = hold
     return renew(id, ttl)
   end

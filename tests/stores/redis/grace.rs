@@ -196,6 +196,25 @@ fn a_nested_run_that_comes_back_first_does_not_end_the_lease() {
 }
 
 #[test(ci(redis))]
+fn a_lease_comes_back_with_its_attempt_and_its_minimum_hold_time() {
+    on_a_server(&[], |store| {
+        let schedule = yearly();
+        save(store);
+        let options = [&schedule, "--attempts", "2", "--also", "later", "--min-hold", "1h"];
+        let job = store.holding("k", &options, &format!("{STAY}; exit 3"));
+        // The usual server of the tests seems to have started a minute ago, so its grace is over.
+        store.server_mut().kill();
+        store.server_mut().start_again();
+        await_holders(store, &[&job]);
+        job.finish().is(3, "", "");
+        assert_eq!(store.status("k")["holders"][0]["cooling"], true);
+        assert!(store.run(&["unlock", "--force", "--yes", "k"]).status.success());
+        let attempt = ["run", &schedule, "--attempts", "2", "--retry-after", "0", "k", "-c", "echo $DLOCK_ATTEMPT"];
+        store.run(&attempt).is(0, "2\n", "");
+    });
+}
+
+#[test(ci(redis))]
 fn a_wait_that_ends_in_the_grace_does_not_report_a_busy_key() {
     on_a_server(&[], |store| {
         save(store);
