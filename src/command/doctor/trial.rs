@@ -175,6 +175,8 @@ impl Trial<'_> {
                     let _ = self.store.release(Cx::within(SHORT_TIMEOUT), &self.key, request.level, None);
                     return Ok(true);
                 }
+                // The server of the holder had no grace. Another one looks like its next life.
+                Err(error) if error.kind == ErrorKind::Recovering => return Ok(true),
                 // A server that grants nothing, like a standby, gives no second holder.
                 Err(error) => log::debug!("{error}"),
             }

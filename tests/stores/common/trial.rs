@@ -96,7 +96,11 @@ fn doctor_finds_two_servers_behind_one_address() {
     if !has(redis::REDIS) {
         return;
     }
-    let servers = [(); 2].map(|()| redis::Server::start(redis::REDIS, &[]));
+    let mut servers = [(); 2].map(|()| redis::Server::start(redis::REDIS, &[]));
+    // The second server is in its grace.
+    servers[1].kill();
+    servers[1].keep_true_uptime();
+    servers[1].start_again();
     let (hosts, count) = (servers.each_ref().map(|server| server.host.clone()), AtomicUsize::new(0));
     let balancer = Fake::new(move |client| {
         // The first connections are those that a trial needs anyway.
