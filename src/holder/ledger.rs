@@ -14,7 +14,7 @@ use std::time::Duration;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use serde::{Deserialize, Serialize};
 
-use super::limits::{RELEASE_TIMEOUT, RequestLimits, SHORT_TTL};
+use super::limits::RequestLimits;
 use super::release::release_until;
 use crate::codes::log_info;
 use crate::model::{
@@ -128,6 +128,11 @@ impl Ledger {
         lock(&self.entries).iter().all(|entry| entry.is_released)
     }
 
+    /// Returns the shortest ttl of the levels.
+    pub(crate) fn ttl(&self) -> Duration {
+        lock(&self.entries).iter().map(|entry| entry.ttl).min().unwrap_or_default()
+    }
+
     /// Notes with which exit each key has to be released, if this process ends before it has done so.
     pub(crate) fn set_exits(&self, exit_for: &dyn Fn(&Key) -> Option<CommandExit>) {
         self.change(|entries| entries.iter_mut().for_each(|entry| entry.set_exit(exit_for(&entry.key))));
@@ -148,7 +153,7 @@ impl Ledger {
         entries.sort_by_key(|entry| entry.success.is_none());
         let mut result = Ok(());
         for Entry { key, level, ttl, exit, .. } in entries {
-            let limits = RequestLimits::brief(SHORT_TTL, ttl.max(RELEASE_TIMEOUT), RELEASE_TIMEOUT);
+            let limits = RequestLimits::of_late_release(ttl);
             result = result.and(release_until(&store, &key, level, exit.as_ref(), limits).map(drop));
         }
         result

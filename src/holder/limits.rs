@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::renewals::heartbeat_interval;
+
 /// The time for a release on a store that is down. If the release fails, the lease ends when its ttl expires.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -23,8 +25,11 @@ const LONGEST_SILENCE: Duration = Duration::from_secs(10);
 /// The time between the short hedges of a renewal.
 const RENEWAL_HEDGE: Duration = Duration::from_secs(15);
 
-/// The time between the short hedges of a success. The retry of its job waits only for a heartbeat.
+/// The time between the short hedges of a success. It has to fit into [`late_success_wait`].
 const SUCCESS_HEDGE: Duration = Duration::from_secs(7);
+
+/// The longest time between two tries of a release that outlives dlock. It has to fit into the 3 s that an empty Redis waits.
+const LATE_RELEASE_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The time limits of one request. They count from its first try.
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +127,12 @@ impl RequestLimits {
         Self::brief(ttl.max(MIN_TTL), time.saturating_sub(spent).max(LAST_TRY), RELEASE_TIMEOUT)
     }
 
+    /// Returns the limits of one round of a release that outlives dlock. It finds the store soon after its return.
+    pub(crate) fn of_late_release(ttl: Duration) -> Self {
+        let short_hedge = Some(late_release_interval(ttl));
+        Self { short_hedge, ..Self::brief(SHORT_TTL, ttl.max(RELEASE_TIMEOUT), RELEASE_TIMEOUT) }
+    }
+
     /// Returns the limits of a request that a lease with this `ttl` can do without.
     ///
     /// A store that is slow or crowded gets `time`. A store that answers is tried for as long as the lease could last.
@@ -164,4 +175,14 @@ impl Haste {
 /// Returns the time for a release on a store that is slow or crowded. A lease with a short `ttl` soon ends by itself.
 pub(super) fn release_time(ttl: Duration) -> Duration {
     (ttl / 10 * 3).clamp(RELEASE_TIMEOUT, Duration::from_secs(30))
+}
+
+/// Returns the longest time between two tries of a release that outlives dlock.
+pub(crate) fn late_release_interval(ttl: Duration) -> Duration {
+    (ttl.max(MIN_TTL) / 5).min(LATE_RELEASE_INTERVAL)
+}
+
+/// Returns how long after the return of the store the success of an expired lease may arrive. That is a heartbeat at its slowest.
+pub(crate) fn late_success_wait(ttl: Duration) -> Duration {
+    heartbeat_interval(ttl.max(MIN_TTL), Duration::ZERO)
 }

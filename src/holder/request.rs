@@ -31,9 +31,17 @@ pub(crate) fn send_briefly<T: Send + 'static>(
     try_once: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + Sync + 'static,
 ) -> Result<T, StoreError> {
     let limits = RequestLimits::brief(ttl, timeout.max(release_time(ttl)), timeout);
+    send_within(store, limits, try_once).map_err(|error| gave_up_on(error, timeout))
+}
+
+/// Sends a request until it is answered, or its `limits` are over.
+pub(crate) fn send_within<T: Send + 'static>(
+    store: &Arc<dyn Store>,
+    limits: RequestLimits,
+    try_once: impl Fn(&dyn Store, Cx) -> Result<T, StoreError> + Send + Sync + 'static,
+) -> Result<T, StoreError> {
     let deadline = &|| BootInstant::since_boot(Duration::MAX);
-    let reply = RepeatedRequest { store, limits, deadline, renews: None }.send(try_once);
-    reply.map(|reply| reply.answer).map_err(|error| gave_up_on(error, timeout))
+    RepeatedRequest { store, limits, deadline, renews: None }.send(try_once).map(|reply| reply.answer)
 }
 
 /// The first answer to a request.

@@ -27,7 +27,7 @@ use crate::events::event::Event;
 use crate::events::event_loop::{EventLoop, Woken};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::wait::WaitLimit;
-use crate::holder::{LeaseSet, Ledger, heartbeat_interval};
+use crate::holder::{LeaseSet, Ledger, late_success_wait};
 use crate::job::{Finding, JobState, Replacement, Stage};
 use crate::model::{CommandExit, Fence, Key, Mode, SkipReason};
 use crate::os::clock::BootInstant;
@@ -345,7 +345,7 @@ impl Run<'_> {
         let (request, kill_after) = (&self.plan.options.request, self.plan.options.policy.kill_after);
         let Supervision { events, limit, .. } = &mut self.supervision;
         self.leases.keep_later(kill_after, events);
-        let heartbeat = heartbeat_interval(self.leases[&request.key].ttl(), kill_after);
+        let heartbeat = late_success_wait(self.leases[&request.key].ttl());
         log_info!(Waiting, "the last run of '{}' has expired; waiting a moment for its result", request.key);
         limit.extend(heartbeat);
         let until = BootInstant::now().after(heartbeat);

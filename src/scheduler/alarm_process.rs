@@ -144,7 +144,7 @@ impl<'a> Sending<'a> {
         // The store may only just be back, and the host of the attempt may still try to record its success.
         let is_expired = matches!(self.notification.subject, Subject::Job(Message::Alarm(alarm)) if alarm.is_expired);
         if is_expired && !self.is_retry && store.capabilities().needs_heartbeat {
-            clock::sleep(self.job.heartbeat);
+            clock::sleep(self.job.late_success_wait);
         }
         let lock = match &self.notification.subject {
             Subject::Group(_) => self.lock_of_group(),

@@ -42,8 +42,8 @@ pub(super) struct Job {
     /// The name of the zone, unless that is the local one.
     pub(super) zone: Option<String>,
     pub(super) line: Line,
-    /// The time between two renewals of its lease.
-    pub(super) heartbeat: Duration,
+    /// How long an alarm waits for the success of an attempt that has expired.
+    pub(super) late_success_wait: Duration,
     pub(super) alarm: Option<JobAlarm>,
 }
 

@@ -20,7 +20,7 @@ use crate::config::settings::Settings;
 use crate::config::{self, CRON_TZ, Overrides, RunOptions};
 use crate::crontab::{self, Crontab, Entry, Remark, Variable, spread};
 use crate::exit::{Code, ExitError, ExitStatus};
-use crate::holder::heartbeat_interval;
+use crate::holder::late_success_wait;
 use crate::job::{AlarmRule, Line, MARGIN, OnBusy, Rule, programs};
 use crate::model::Key;
 use crate::output::{self, Level};
@@ -290,7 +290,7 @@ impl<'a> Reader<'a> {
             report,
             zone,
             line,
-            heartbeat: heartbeat_interval(resolved.request.ttl, resolved.policy.kill_after),
+            late_success_wait: late_success_wait(resolved.request.ttl),
             alarm,
         })
     }

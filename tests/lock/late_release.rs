@@ -91,7 +91,7 @@ fn a_retry_waits_for_the_success_of_an_expired_attempt(store: &Store) {
     let proxy = SlowProxy::before(store);
     let schedule = yearly();
     succeed_in_an_outage(&proxy, store, &schedule);
-    let mut retry = Running::start(&mut store.dlock(&["run", &schedule, "k", "--", "sh", "-c", STAY]));
+    let mut retry = Running::start(&mut store.dlock(&["run", "--ttl", "9", &schedule, "k", "--", "sh", "-c", STAY]));
     wait_for("the retry to hold the key", || store.status("k")["held"] == true);
     proxy.delay(Duration::ZERO);
     assert_eq!(retry.read_line(), None, "the command does not start");

@@ -10,19 +10,16 @@ use nix::sys::signal::SigSet;
 use nix::unistd::{ForkResult, close, dup2_stderr, dup2_stdin, dup2_stdout, setsid};
 
 use crate::config::settings::Settings;
-use crate::connect;
-use crate::holder::{self, Ledger, MAX_BACKOFF};
+use crate::connect::{self, StoredId};
+use crate::holder::{self, Ledger, RequestLimits};
 use crate::os::clock::{self, BootInstant};
 use crate::os::process::{RELEASER_NAME, open_descriptors};
 use crate::os::sys;
-use crate::store::{Cx, OpenMode, StoreError};
+use crate::store::{OpenMode, StoreError};
 
 /// The first pause after the store has refused a release. It doubles each time, because servers lock an account after a few
 /// wrong passwords.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(8);
-
-/// The longest pause while the store is down. The retry of a job waits only a heartbeat for a success.
-const MAX_PAUSE: Duration = Duration::from_secs(4);
 
 /// Leaves a process behind for the releases that dlock owes. The guardian calls this once dlock and all work have ended.
 ///
@@ -35,7 +32,8 @@ pub(crate) fn stay_behind(settings: &Settings, ledger: &Arc<Ledger>) {
     }
     let _ = setsid();
     let _ = prctl::set_name(RELEASER_NAME);
-    sys::replace_arguments(RELEASER_NAME.to_bytes());
+    // The guardian's arguments have no room for the whole name.
+    sys::replace_arguments(b"release");
     close_descriptors(ledger.descriptor());
     let _ = SigSet::empty().thread_set_mask();
     persist(settings, ledger);
@@ -61,7 +59,7 @@ pub(crate) fn persist(settings: &Settings, ledger: &Arc<Ledger>) {
                 clock::sleep(refusal_pause);
                 refusal_pause = refusal_pause.saturating_mul(2);
             }
-            Err(_) => holder::backoff((BootInstant::now().since(began) / 4).clamp(MAX_BACKOFF, MAX_PAUSE)),
+            Err(_) => holder::backoff(holder::late_release_interval(ledger.ttl())),
             Ok(()) => {}
         }
         ledger.forget_outdated(BootInstant::now().since(began));
@@ -76,7 +74,10 @@ fn release(settings: &Settings, ledger: &Arc<Ledger>) -> Result<(), StoreError> 
     }
     let store = connect::open_store(&settings, OpenMode::Look)?;
     store.connections().log_in()?;
-    connect::check_id(&settings, &*store, Cx::default(), None)?;
+    if let Some(wanted) = &settings.store_id {
+        let limits = RequestLimits::of_late_release(ledger.ttl());
+        holder::send_within(&store, limits, |store, cx| StoredId::read(store, cx, None))?.check(&*store, wanted)?;
+    }
     let result = ledger.release_all(Arc::clone(&store));
     store.connections().close();
     result
