@@ -83,8 +83,8 @@ impl JobMessages<'_> {
                 )
             }
             Cause::MayBeLost => format!(
-                "'{key}' may have had its one attempt for {} before the store has lost data, so this run is skipped; if \
-                 it has not, add '--catch-up'",
+                "'{key}' may have had its one attempt for {} before a restart or a failover of the store, so this run is \
+                 skipped; if it has not, add '--catch-up'",
                 own(|occurrence| occurrence.time)
             ),
             Cause::Late(late) => format!(

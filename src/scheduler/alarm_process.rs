@@ -135,6 +135,8 @@ struct Review {
     needless: BTreeSet<usize>,
     /// The jobs that have succeeded since their alarms were raised.
     succeeded: BTreeSet<Key>,
+    /// Whether the store may have lost the attempt or the success for the time of an alarm.
+    may_be_lost: bool,
 }
 
 impl<'a> Sending<'a> {
@@ -247,6 +249,12 @@ impl<'a> Sending<'a> {
                 }
             }
         }
+        let alarms = self.messages(&review).filter(|(_, message)| matches!(message, Message::Alarm(_)));
+        if let Some(time) = alarms.map(|(_, message)| message.time()).min() {
+            let key = if self.is_group() { None } else { Some(&self.job.key) };
+            let read = || store.connections().recovery(Cx::within(REQUEST_TIMEOUT), key);
+            review.may_be_lost = time < retry(&self.jobs.settings, store, read)?.lost_before;
+        }
         Ok(review)
     }
 
@@ -269,7 +277,7 @@ impl<'a> Sending<'a> {
         } else {
             self.notification.text.clone()
         };
-        self.run(text, review)
+        self.run(if review.may_be_lost { text.after_loss() } else { text }, review)
     }
 
     fn run(&mut self, text: Text, review: Review) -> Delivery {

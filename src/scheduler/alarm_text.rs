@@ -60,6 +60,13 @@ impl Text {
         Self { summary, remedy: "The job has succeeded since.\n".into(), ..self }
     }
 
+    /// Returns the text of an alarm whose store may have lost the result of a job.
+    pub(super) fn after_loss(self) -> Self {
+        let doubt = "The store has restarted or failed over since that time, and may have lost a success. See in the logs of all \
+                     hosts whether the work is done before you run a job again.\n";
+        Self { facts: self.facts + doubt, ..self }
+    }
+
     /// Returns a text that gives a command no reason to fail again: it has only ASCII, and no output.
     pub(super) fn for_retry(self) -> Self {
         let ascii = |text: &str| -> String {

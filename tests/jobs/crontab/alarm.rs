@@ -434,3 +434,18 @@ fn an_alarm_is_sent_although_the_store_refuses_its_lock_or_is_full() {
     fs::remove_file(store.path("hold")).expect("it is there");
     assert_has(&await_alarm(store, 2), &["overdue k2 ", "\nready\n"]);
 }
+
+#[cfg(feature = "redis")]
+#[test(ci(redis))]
+fn an_alarm_says_that_a_restart_of_the_store_may_have_lost_a_success() {
+    if !crate::support::has(REDIS) {
+        return;
+    }
+    let store = &mut Store::on(Server::start(REDIS, &[]));
+    write(store, &(ALARM.to_owned() + &due_job(store, "k", "false")));
+    store.server().ask(&["SAVE"]);
+    store.server_mut().kill();
+    store.server_mut().start_again();
+    let _running = Loop::start(store, &[]);
+    assert_has(&await_alarm(store, 1), &["overdue k ", "may have lost a success", "before you run a job again"]);
+}
