@@ -152,9 +152,9 @@ fn signs_of_life_do_not_change_the_record() {
         return;
     }
     let store = Store::on_postgres();
-    let holder = store.holding("k", &["--ttl", "10m"], "echo ready; cat >/dev/null");
+    // This lease has no heartbeat.
+    let lease = store.run(&["acquire", "k", "--ttl", "10m"]).stdout;
     let waiter = store.waiting("k", &BOUNDED, "echo in");
-    store.await_listening(&holder);
     let version = store.sql("SELECT xmin FROM TABLE");
     wait_for("a sign of life", || store.sql("SELECT count(*) FROM TABLE_life") == "1");
     assert_eq!(store.sql("SELECT xmin FROM TABLE"), version);
@@ -170,7 +170,7 @@ fn signs_of_life_do_not_change_the_record() {
     // An invalid row does not hide the valid one.
     store.sql("INSERT INTO TABLE_life VALUES ('k', '00', -1)");
     assert_eq!(seen(), good_until);
-    holder.finish().is(0, "", "");
+    store.run(&["release", "k", lease.trim()]).is(0, "", "");
     waiter.finish().is(0, "in\n", "");
     assert_eq!(store.sql("SELECT lease FROM TABLE_life"), "00");
 }

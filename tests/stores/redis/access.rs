@@ -68,7 +68,8 @@ fn dlock_supports_passwords_users_databases_and_prefixes() {
         let server = store.server();
         server.ask(&["ACL", "SETUSER", "bob", "on", &format!(">{SECRET}/@"), "~*", "+@all"]);
         let bob = server.url().replace("//", &format!("//bob:{SECRET}%2F%40@"));
-        let expected_keys = |prefix: &str| ["index", "{k}:events", "{k}:record"].map(|key| format!("{prefix}:{key}"));
+        let expected_keys =
+            |prefix: &str| ["index", "server", "{k}:events", "{k}:record"].map(|key| format!("{prefix}:{key}"));
         works(&Store::new().at(&format!("{bob}/3?prefix=team%20a")));
         assert_eq!(keys(&format!("{bob}/3")), expected_keys("team a"));
         assert_eq!(server.keys(), Vec::<String>::new(), "nothing is in database 0");
@@ -85,10 +86,13 @@ fn dlock_supports_unix_sockets() {
         let server = Server::start(program, &["--unixsocket", "a b.sock"]);
         let socket = server.path("a b.sock").display().to_string().replace(' ', "%20");
         works(&Store::new().at(&format!("redis+unix://{socket}?db=1")));
-        assert_eq!(keys(&format!("{}/1", server.url())), ["dlock:index", "dlock:{k}:events", "dlock:{k}:record"]);
+        assert_eq!(
+            keys(&format!("{}/1", server.url())),
+            ["dlock:index", "dlock:server", "dlock:{k}:events", "dlock:{k}:record"]
+        );
         server.ask(&["ACL", "SETUSER", "bob", "on", &format!(">{SECRET}"), "~*", "+@all"]);
         works(&Store::new().at(&format!("redis+unix://{socket}?user=bob&password={SECRET}")));
-        assert_eq!(keys(&server.url()).len(), 3);
+        assert_eq!(keys(&server.url()).len(), 4);
     }
 }
 
@@ -153,7 +157,8 @@ fn the_acl_rule_is_sufficient_and_each_command_is_needed() {
         use_all_operations_as(server, "all", &rule, 0).expect("the rule is enough where the script is not known yet");
         let commands: Vec<&str> = rule.iter().filter_map(|word| word.strip_prefix('+')).collect();
         thread::scope(|scope| {
-            for command in commands.into_iter().filter(|command| *command != "eval") {
+            // Without `info`, dlock works, but has no grace.
+            for command in commands.into_iter().filter(|command| !["eval", "info"].contains(command)) {
                 let refused = &refused;
                 scope.spawn(move || refused(&format!("no-{command}"), command, 0));
             }
@@ -170,7 +175,6 @@ fn the_acl_rule_contains_all_commands_of_the_scripts() {
     let calls = scripts.iter().flat_map(|script| script.split("call('").skip(1));
     let commands: BTreeSet<String> = calls.filter_map(|rest| Some(rest.split_once('\'')?.0.to_lowercase())).collect();
     assert!(commands.len() > 20, "{commands:?}");
-    // Only nodes of a quorum need `info`, to find out how long they have been up.
     let missing = commands.iter().filter(|command| !RULE.contains(&format!("+{command} ")));
     assert_eq!(missing.collect::<Vec<_>>(), Vec::<&String>::new());
 }

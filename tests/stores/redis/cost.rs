@@ -229,12 +229,10 @@ fn a_waiter_sends_almost_no_requests() {
     }
     let store = Store::on(Server::start(REDIS, &[]));
     let mut own = store.server().connection();
-    // The holder renews its lease every three minutes.
-    let _holder = store.holding("k", &["--ttl", "10m"], "echo ready; cat >/dev/null");
+    // This lease has no heartbeat.
+    assert!(store.run(&["acquire", "k", "--ttl", "10m"]).status.success());
     let waiters: Vec<_> = (0..WAITERS).map(|_| enqueue(&store, &mut own, "true")).collect();
-    wait_for("all clients to listen", || {
-        info(&mut own, "clients").contains(&format!("blocked_clients:{}", WAITERS + 1))
-    });
+    wait_for("all waiters to listen", || info(&mut own, "clients").contains(&format!("blocked_clients:{WAITERS}")));
     let (before, started) = (commands(&mut own), Instant::now());
     thread::sleep(SPAN);
     let each = f64::from(u32::try_from(commands(&mut own) - before).expect("not so many")) / f64::from(WAITERS);

@@ -18,11 +18,11 @@ const NAME: &str = "mymaster";
 
 const SECRET: &str = "s3cr3t-W0rd";
 
-/// A timeout in milliseconds that is short enough. A holder may have only 16 s for the whole failover.
+/// A timeout in milliseconds that is short enough.
 const SHORT_TIMEOUT: &str = "8000";
 
-/// A timeout in milliseconds that is too long.
-const LONG_TIMEOUT: &str = "13000";
+/// A timeout in milliseconds that is too long for the default ttl.
+const LONG_TIMEOUT: &str = "180000";
 
 /// Options that make a master wait for a replica, and options that make a cluster serve the slots that it has.
 const WAIT_FOR_REPLICA: [&str; 2] = ["--min-replicas-to-write", "1"];
@@ -96,7 +96,7 @@ fn doctor_finds_settings_that_delay_or_prevent_a_failover() {
             }
         };
         let late = set("down-after-milliseconds", LONG_TIMEOUT, SHORT_TIMEOUT);
-        finds_of_all_and_of_one(&url, "warning", "down-after-milliseconds is 13s, so a failover", &all, late);
+        finds_of_all_and_of_one(&url, "warning", "down-after-milliseconds is 3m, so a failover", &all, late);
         finds_of_all_and_of_one(&url, "warning", "the sentinel quorum is 1", &all, set("quorum", "1", "2"));
         finds_of_all_and_of_one(
             &url,
@@ -223,7 +223,7 @@ fn doctor_finds_problems_of_single_cluster_nodes() {
             }
         };
         let late = set("cluster-node-timeout", LONG_TIMEOUT, SHORT_TIMEOUT);
-        finds_of_all_and_of_one(&url, "warning", "cluster-node-timeout is 13s, so a failover", &masters, late);
+        finds_of_all_and_of_one(&url, "warning", "cluster-node-timeout is 3m, so a failover", &masters, late);
         let whole = set("cluster-require-full-coverage", "yes", "no");
         finds_of_all_and_of_one(&url, "note", "cluster-require-full-coverage is 'yes'", &masters, whole);
         let evicts = set("maxmemory-policy", "allkeys-lru", "noeviction");

@@ -120,6 +120,7 @@ fn kill_masters(program: &'static str, replicas: &str) {
             let since = Instant::now();
             group.await_failover(old);
             let failover = since.elapsed();
+            group.master().end_grace();
             let since = Instant::now();
             contention.await_increments(PROCESSES);
             // A new master may lack the last grants. It then offers the key again to each of their waiters, which takes
@@ -162,6 +163,7 @@ fn clients_keep_getting_the_key_while_a_cluster_master_is_killed_and_its_slot_mo
             cluster.await_failover(old);
             // With `wait_replicas=1`, no grant counts without a replica.
             cluster.nodes[old].start_again();
+            cluster.nodes[cluster.owner_of(slot)].end_grace();
             contention.await_increments(PROCESSES);
             let from = cluster.owner_of(slot);
             let to = cluster.owner_of((slot + 5461) % 16384);

@@ -51,6 +51,7 @@ fn holders_and_waiters_follow_the_master_and_keep_their_order() {
             };
             group.await_failover(old);
             await_beat(&store);
+            group.master().end_grace();
             let freed = Instant::now();
             holder.finish().is(0, "", "");
             for waiter in waiters {
@@ -187,7 +188,10 @@ fn sentinels_that_are_down_silent_or_wrong_cause_little_delay() {
     let answer = format!("*2\r\n${}\r\n{host}\r\n$4\r\n{PORT}\r\n-ERR no more\r\n", host.len());
     let liar = Fake::answering(answer.as_bytes()).url().replace("redis://", "");
     let misled = Store::new().at(&format!("redis+sentinel://{liar},{}/mymaster", sentinels[1]));
-    takes(&misled, 2);
+    thread::scope(|scope| {
+        scope.spawn(|| group.master().end_grace());
+        takes(&misled, 2);
+    });
     let lost = Store::new().at(&format!("redis+sentinel://{liar}/mymaster"));
     let done = lost.run(&["--store-timeout", "1", "run", "k", "--", "true"]);
     done.says(69, &[&format!("redis at {host}:{PORT}: it is a replica, not a master")]);

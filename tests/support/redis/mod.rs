@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::sync::LazyLock;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -203,6 +203,20 @@ impl Server {
     /// Lets the server report its true uptime after its next restart.
     pub(crate) fn keep_true_uptime(&mut self) {
         self.has_true_uptime = true;
+    }
+
+    /// Waits until a request has begun a grace on this server, and ends that grace.
+    pub(crate) fn end_grace(&self) {
+        let mut own = self.connection();
+        wait_for("a grace", || {
+            let now = SystemTime::UNIX_EPOCH.elapsed().expect("it is later").as_micros();
+            let mut names: Vec<String> = own.keys("*:server*").expect("the server lists its keys");
+            names.retain(|name| own.hget(name, "grace_end").is_ok_and(|end: u64| u128::from(end) > now));
+            for name in &names {
+                self.ask(&["HSET", name, "grace_end", "0"]);
+            }
+            !names.is_empty()
+        });
     }
 
     /// Restarts the server at the same address, with the files that it left.
