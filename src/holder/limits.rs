@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use super::renewals::heartbeat_interval;
+/// The longest time between two renewals on a store that answers at once.
+///
+/// So a long lease is nearly whole when an outage begins, and its holder soon notices that the store has lost it.
+pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The time for a release on a store that is down. If the release fails, the lease ends when its ttl expires.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -184,5 +187,5 @@ pub(crate) fn late_release_interval(ttl: Duration) -> Duration {
 
 /// Returns how long after the return of the store the success of an expired lease may arrive. That is a heartbeat at its slowest.
 pub(crate) fn late_success_wait(ttl: Duration) -> Duration {
-    heartbeat_interval(ttl.max(MIN_TTL), Duration::ZERO)
+    (ttl.max(MIN_TTL) / 3).min(MAX_INTERVAL)
 }

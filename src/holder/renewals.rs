@@ -6,17 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::limits::RequestLimits;
+use super::limits::{MAX_INTERVAL, RequestLimits};
 use super::request::{RepeatedRequest, Reply};
 use crate::events::event::NOT_IN_TIME;
 use crate::model::{Key, LevelId, Renewed};
 use crate::os::clock::{self, BootInstant, Deadline, jitter};
 use crate::store::{Cx, Renewal, Store, StoreError};
-
-/// The longest time between two renewals on a store that answers at once.
-///
-/// So a long lease is nearly whole when an outage begins, and its holder soon notices that the store has lost it.
-const MAX_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The minimum time before the deadline of a lease at which dlock gives it up if it cannot be renewed.
 ///
