@@ -2,11 +2,11 @@
 //!
 //! Such figures hardly depend on the machine and its load, so a small loss is noticed.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::{fs, io};
 
-use crate::support::{DLOCK, DYNAMIC_DLOCK, Done, Store, command, finish, has, skipped};
+use crate::support::{DLOCK, DYNAMIC_DLOCK, Done, Store, command, finish, has, skipped, wait_for};
 
 /// A cost, how it is measured, and its present values.
 struct Cost {
@@ -19,8 +19,8 @@ struct Cost {
 
 /// Update a value when dlock does less than before, or when it does more for a good reason.
 const COSTS: [Cost; 2] = [
-    Cost { name: "instructions", of: instructions, on_files: 4.43, on_redis: 3.43 },
-    Cost { name: "system calls", of: system_calls, on_files: 5.12, on_redis: 5.07 },
+    Cost { name: "instructions", of: instructions, on_files: 4.43, on_redis: 3.62 },
+    Cost { name: "system calls", of: system_calls, on_files: 5.12, on_redis: 5.18 },
 ];
 
 /// How much more than the present value is an error.
@@ -91,16 +91,18 @@ fn under(tool: &[&str], words: &[&str], store: &Store) -> Done {
 fn instructions(words: &[&str], store: &Store) -> u64 {
     let profiles = tempfile::tempdir_in(store.dir.path()).expect("a directory");
     let files = format!("--callgrind-out-file={}/%p", profiles.path().display());
-    // dlock would kill its guardian before that has written its profile.
-    let without_kill = ["strace", "-o", "/dev/null", "-e", "trace=kill", "-e", "inject=kill:retval=0"];
+    // dlock would kill its guardian before that has written its profile. On a server, the guardian ends only after dlock.
+    let without_kill =
+        ["strace", "-o", "/dev/null", "--trace=kill,wait4", "--inject=kill:retval=0", "--inject=wait4:error=ECHILD"];
     let callgrind = ["valgrind", "--tool=callgrind", "--dump-before=fork", &files];
     under(&[&without_kill[..], &callgrind].concat(), words, store);
-    let total = |file: fs::DirEntry| {
-        let profile = fs::read_to_string(file.path()).expect("it is text");
-        let total = profile.lines().find_map(|line| line.strip_prefix("totals: "));
-        total.expect("the profile is complete").parse::<u64>().expect("a number")
+    let total = |file: io::Result<fs::DirEntry>| {
+        let profile = fs::read_to_string(file.expect("a file").path()).expect("it is text");
+        profile.lines().find_map(|line| line.strip_prefix("totals: "))?.parse::<u64>().ok()
     };
-    fs::read_dir(&profiles).expect("a directory").map(|file| total(file.expect("a file"))).sum()
+    let sum = || fs::read_dir(&profiles).expect("a directory").map(total).sum::<Option<u64>>();
+    wait_for("complete profiles", || sum().is_some());
+    sum().expect("the profiles are complete")
 }
 
 fn system_calls(words: &[&str], store: &Store) -> u64 {

@@ -69,7 +69,7 @@ fn doctor_counts_replicas_and_names_those_that_are_down() {
         return;
     }
     let single = Store::on_nats_cluster(shared_cluster(usual_nats()));
-    let url = single.url().replace("&replicas=3", "");
+    let url = single.url().replace("replicas=3", "replicas=1");
     single.run(&["-S", &url, "setup"]).store_id();
     let findings = read(&single.run(&["-S", &url, "doctor", "--json"]))["findings"].to_string();
     assert!(findings.contains("has only one copy in a cluster of several servers"), "{findings}");

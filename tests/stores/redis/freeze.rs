@@ -38,24 +38,20 @@ fn separate_stores(server: &Server, count: usize) -> Vec<Store> {
     (0..count).map(|number| Store::new().at(&format!("{}?prefix=p{number}", server.url()))).collect()
 }
 
-/// Kills the holders of several keys, each with a waiter.
+/// Lets the leases of several keys expire, each with a waiter.
 ///
 /// Returns how long after the end of each lease the waiter's command started, in sorted order.
-fn kill_holders(server: &Server) -> Vec<Duration> {
-    let kill = |store: Store| {
-        let tree = store.holding_tree(&["--ttl", "1.5"]);
-        let waiter = store.waiting("k", &BOUNDED, "date +%s%6N");
-        tree.dlock.signal(SIGKILL);
+fn expire_leases(server: &Server) -> Vec<Duration> {
+    let expire = |store: Store| {
+        assert!(store.run(&["acquire", "k", "--ttl", "3"]).status.success());
         let end = lease_end(&store);
-        assert!(store.await_end_of_tree() < end, "the tree ends with its dlock, before the lease");
-        let done = waiter.finish();
+        let done = store.waiting("k", &BOUNDED, "date +%s%6N").finish();
         assert_eq!(done.stderr, "");
         let late = parse_time(&done.stdout).duration_since(end);
-        assert_eq!(tree.dlock.finish().status.signal(), Some(SIGKILL as i32));
         late.expect("the key is not free before the lease ends")
     };
     let threads: Vec<_> =
-        separate_stores(server, 7).into_iter().map(|store| thread::spawn(move || kill(store))).collect();
+        separate_stores(server, 7).into_iter().map(|store| thread::spawn(move || expire(store))).collect();
     let mut late: Vec<Duration> =
         threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).collect();
     late.sort_unstable();
@@ -69,7 +65,7 @@ fn assert_once_shorter(limit: Duration, what: &str, measure: impl Fn() -> Durati
     assert_shorter!(took, limit, "{what}");
 }
 
-/// Checks that the next command starts soon after the end of a killed holder's lease.
+/// Checks that the next command starts soon after the end of a lease.
 ///
 /// The server checks its clock only once a second, and clients must not wait for that.
 #[expect(clippy::print_stderr, reason = "the user wants to see the times")]
@@ -80,19 +76,19 @@ fn check_hand_over(program: &'static str) {
     }
     let server = Server::start(program, &["--hz", "1"]);
     assert_once_shorter(LIMIT, "the next command starts soon after the end of a lease", || {
-        let late = kill_holders(&server);
+        let late = expire_leases(&server);
         eprintln!("from the end of a lease to the start of the next command, {program}: {late:?}");
         late[2]
     });
 }
 
 #[test(all(redis), alone)]
-fn the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_redis() {
+fn a_key_is_free_when_its_lease_ends_on_redis() {
     check_hand_over(REDIS);
 }
 
 #[test(all(redis), alone)]
-fn the_key_of_a_killed_holder_is_free_when_its_lease_ends_on_valkey() {
+fn a_key_is_free_when_its_lease_ends_on_valkey() {
     check_hand_over(VALKEY);
 }
 

@@ -209,7 +209,7 @@ refuse_mistakes() {
     expect 0 '????????????' on 1 setup
     expect 0 '' on 2 run k -- true
     expect 75 "*'k' is held*use the same URL*" on server run k -- dlock -S nfs:/mnt/2/locks run -n k -- true
-    expect 0 "*server*10.0.1.1:/*${1%%,*}*hard*'async'*grace period*--ttl 3m*sound*" on 1 doctor
+    expect 0 "*server*10.0.1.1:/*${1%%,*}*hard*'async'*sound, 1 note" on 1 doctor
 
     install -d -o 1000 -m 755 /mnt/server/home
     expect 73 "*'-S file:DIR'*'-S nfs:DIR'*" dlock -S file:/mnt/1/files run k -- true
