@@ -8,7 +8,7 @@ use crate::support::mysql::{Server, has_mysql};
 use crate::support::{Running, Store, wait_for};
 
 #[test(all(mysql), calm)]
-fn a_lease_that_ends_in_an_outage_after_the_command_was_not_lost() {
+fn a_success_counts_if_its_lease_ends_while_the_server_is_down() {
     if !has_mysql() {
         return;
     }
@@ -16,14 +16,13 @@ fn a_lease_that_ends_in_an_outage_after_the_command_was_not_lost() {
     let options = ["--ttl", "12", "--kill-after", "1", "--once-per", "1h"];
     let mut run = store.holding("k", &options, "echo ready; cat >/dev/null");
     let left = |end: SystemTime| end.duration_since(SystemTime::now()).unwrap_or_default();
-    // dlock tries for 12 seconds to record a success. So the server has to be back a few seconds after the end of the lease.
-    wait_for("the last moments before a renewal", || left(lease_end(&store)) < Duration::from_secs(9));
     let end = lease_end(&store);
     store.mysql_mut().kill();
     run.close_stdin();
     wait_for("the end of the lease", || left(end).is_zero());
     store.mysql_mut().launch_again();
-    run.finish().says(0, &["cannot record the success of 'k', so the job may count as failed"]);
+    assert!(run.finish().status.success());
+    store.run(&["run", "k", "--once-per", "1h", "--", "echo", "again"]).says(75, &["has succeeded"]);
 }
 
 #[test(all(mysql), calm)]
