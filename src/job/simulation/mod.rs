@@ -125,7 +125,7 @@ fn a_job_keeps_its_promises_in_a_hundred_months() {
 }
 
 #[test]
-#[ignore = "it belongs to the tier ci"]
+#[ignore = "it belongs to the tier all"]
 fn a_job_keeps_its_promises_in_a_thousand_months() {
     check_months(1000);
 }
@@ -136,7 +136,7 @@ fn loops_keep_their_promises_in_a_hundred_months() {
 }
 
 #[test]
-#[ignore = "it belongs to the tier ci"]
+#[ignore = "it belongs to the tier all"]
 fn loops_keep_their_promises_in_a_thousand_months() {
     check_months_with_loops(1000);
 }
