@@ -51,6 +51,7 @@ impl<F> Ended<F> {
         let (store, mut answer) = (Arc::clone(&wait.store), wait.answer.take());
         if let Some(Answer::Granted(lease) | Answer::Entered(lease, _)) = &mut answer {
             lease.request_ttl = lease.ttl.min(limit.timeouts.release);
+            store.connections().limit_transactions(lease.request_ttl);
         }
         let (mut taken, taken_at) = (std::mem::take(&mut wait.taken), wait.taken_at);
         let (was_taken, confirmed_at) = (wait.state.was_taken, wait.state.confirmed_at);

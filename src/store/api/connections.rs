@@ -71,6 +71,9 @@ pub trait Connections {
     /// Without an answer by `until`, the holder keeps its connections for now.
     fn make_way_for_commands(&self, until: BootInstant) {}
 
+    /// Lets this process block other clients no longer than a holder with this `ttl` may, if it is cut off in a transaction.
+    fn limit_transactions(&self, ttl: Duration) {}
+
     /// Returns a message that names the servers which keep a request from its answer, if the store asks several at once.
     fn explain_silence(&self) -> Option<String> {
         None

@@ -367,6 +367,10 @@ impl<B: Backend> Connections for B {
         Backend::make_way_for_commands(self, until);
     }
 
+    fn limit_transactions(&self, ttl: Duration) {
+        self.client().rationing.note_ttl(ttl);
+    }
+
     fn parallel_requests(&self) -> usize {
         B::PARALLEL_REQUESTS
     }

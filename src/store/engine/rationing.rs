@@ -77,9 +77,13 @@ impl Rationing {
         let holds = write.call.me.is_some_and(|me| matches!(write.after.standing(me), LevelState::Holding { .. }));
         self.was_holder.fetch_or(holds, Ordering::Relaxed);
         if let Some(end) = write.new_end() {
-            let (mut least, ttl) = (lock(&self.least_ttl), end.since(write.before.now));
-            *least = Some(least.map_or(ttl, |least| least.min(ttl)));
+            self.note_ttl(end.since(write.before.now));
         }
+    }
+
+    pub(super) fn note_ttl(&self, ttl: Duration) {
+        let mut least = lock(&self.least_ttl);
+        *least = Some(least.map_or(ttl, |least| least.min(ttl)));
     }
 
     /// Returns the shortest ttl of the leases of this process, or `None` if it has had none.

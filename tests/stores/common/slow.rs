@@ -83,7 +83,7 @@ fn a_job_survives_if_each_renewal_waits_long_for_its_connection(store: &Store) {
 #[test(all(postgres), calm)]
 fn a_holder_that_is_cut_off_in_a_renewal_does_not_stop_another_one(store: &Store) {
     let proxy = SlowProxy::before(store);
-    let mut cut_off = proxy.store.holding("k", &["--shared", "--ttl", "30"], "echo ready; cat");
+    let mut cut_off = proxy.store.holding("k", &["--shared"], "echo ready; cat");
     await_renewal(store);
     let other = store.holding("k", &["--shared", "--ttl", "10"], "echo ready; cat");
     proxy.delay_each_round_trip(Duration::from_secs(1));
