@@ -55,8 +55,11 @@ pub(crate) enum Cause<'a> {
     },
     /// The job has had an attempt for a later time. Only the attempts for the latest time are known.
     LaterAttempt,
-    /// The job has one attempt, and the store has lost data since the scheduled time.
-    MayBeLost,
+    /// The job has one attempt, and the store may have lost data since the scheduled time.
+    MayBeLost {
+        /// Whether an earlier run has said so.
+        is_reported: bool,
+    },
     Late(Late),
     /// The job has failed on this host, and another host gets the next attempt.
     Turn,

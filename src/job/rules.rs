@@ -11,8 +11,8 @@ use super::{
     Verdict, Writes, missed, warnings,
 };
 use crate::model::{
-    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, Key, MAX_AHEAD, MarkName, Occurrence, Record, Starts,
-    Timestamp,
+    EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, Key, MAX_AHEAD, MarkName, Occurrence, Record,
+    RefusedRun, SkipReason, Starts, Timestamp,
 };
 
 /// How many scheduled times without a success a run counts at most. It does that while it holds the key.
@@ -278,7 +278,12 @@ impl<'a> ScheduledRun<'a> {
 
     /// Returns the cause if the store may have lost the only attempt for this time.
     fn may_be_lost(&self) -> Option<Cause<'a>> {
-        (self.occurrence.time < self.check.memory.lost_before).then_some(Cause::MayBeLost)
+        let lost_before = self.check.memory.lost_before;
+        if lost_before <= self.occurrence.time {
+            return None;
+        }
+        let is_report = |run: &RefusedRun| run.at >= lost_before && run.reason == SkipReason::Attempts.name();
+        Some(Cause::MayBeLost { is_reported: self.check.record.refused_runs().iter().any(is_report) })
     }
 
     /// Returns the cause if `--start-within` allows no start any more.

@@ -27,7 +27,7 @@ impl JobMessages<'_> {
         let (code, reason, by) = match cause {
             Cause::Done { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.end.info)),
             Cause::DoneWithin { success, .. } => (MessageCode::Done, SkipReason::Done, Some(&success.info)),
-            Cause::Exhausted { .. } | Cause::LaterAttempt | Cause::MayBeLost => {
+            Cause::Exhausted { .. } | Cause::LaterAttempt | Cause::MayBeLost { .. } => {
                 (MessageCode::Busy, SkipReason::Attempts, None)
             }
             Cause::Dismissed { .. } => (MessageCode::Busy, SkipReason::Dismissed, None),
@@ -35,7 +35,9 @@ impl JobMessages<'_> {
             Cause::Turn => (MessageCode::Busy, SkipReason::Turn, None),
             Cause::JustFailed { .. } => (MessageCode::JustFailed, SkipReason::Turn, None),
         };
-        let skip = Skip::new(options, reason, by, code, self.describe(cause));
+        let mut skip = Skip::new(options, reason, by, code, self.describe(cause));
+        // The job may never have run. So cron has to mail this once, although `--cron` hides other skips.
+        skip.is_mistake = matches!(cause, Cause::MayBeLost { is_reported: false });
         match cause {
             // A new trace would replace the one that says why the job has missed its window.
             Cause::Late(Late { is_explained: true, .. }) => skip.without_trace(),
@@ -82,7 +84,7 @@ impl JobMessages<'_> {
                     own(|occurrence| occurrence.time)
                 )
             }
-            Cause::MayBeLost => format!(
+            Cause::MayBeLost { .. } => format!(
                 "'{key}' may have had its one attempt for {} before a restart or a failover of the store, so this run is \
                  skipped; if it has not, add '--catch-up'",
                 own(|occurrence| occurrence.time)

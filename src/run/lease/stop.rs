@@ -64,7 +64,7 @@ pub(crate) struct Skip {
     pub(crate) message: String,
     pub(crate) exit_code: u8,
     /// Whether the message is an error, which `-q` does not hide.
-    pub(super) is_mistake: bool,
+    pub(crate) is_mistake: bool,
     code: MessageCode,
     traces: Vec<Trace>,
     /// The context of the traces. A run that gives up its wait has little time for them.

@@ -237,6 +237,8 @@ fn a_job_with_one_attempt_does_not_make_up_for_a_time_that_the_store_may_have_lo
         // The usual server of the tests seems to have started a minute ago, so its grace is over.
         store.server_mut().kill();
         store.server_mut().start_again();
+        job(store, "k", &["--attempts", "1", "--cron"]).says(0, &["may have had its one attempt"]);
+        job(store, "k", &["--attempts", "1", "--cron"]).is(0, "", "");
         job(store, "k", &["--attempts", "1"]).says(75, &["may have had its one attempt", "--catch-up"]);
         assert_eq!(store.run(&["overdue"]).status.code(), Some(1));
         job(store, "k", &["--attempts", "1", "--catch-up"]).is(0, "in\n", "");
