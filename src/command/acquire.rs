@@ -138,7 +138,7 @@ fn read_options(acquire: &mut args::Acquire, settings: &Settings) -> Result<Requ
     if let Some(pid) = acquire.while_pid.or(caller.map(Pid::as_raw)) {
         options.requester.pid = pid.unsigned_abs();
     }
-    // Nothing renews such a lease, so a long default would only outlast `--min-hold`.
+    // Nothing renews such a lease, so it keeps the short default ttl. The long one would only outlast `--min-hold`.
     if acquire.while_pid.is_none() && options.requester.terms.owner.is_none() {
         options.ttl = options.limits.release;
     }

@@ -185,7 +185,7 @@ pub(crate) fn late_release_interval(ttl: Duration) -> Duration {
     (ttl.max(MIN_TTL) / 5).min(LATE_RELEASE_INTERVAL)
 }
 
-/// Returns how long after the return of the store the success of an expired lease may arrive. That is a heartbeat at its slowest.
+/// Returns how long a retry waits for the success of an expired lease, once the store is back.
 pub(crate) fn late_success_wait(ttl: Duration) -> Duration {
     (ttl.max(MIN_TTL) / 3).min(MAX_INTERVAL)
 }

@@ -175,7 +175,7 @@ impl Trial<'_> {
                     let _ = self.store.release(Cx::within(SHORT_TIMEOUT), &self.key, request.level, None);
                     return Ok(true);
                 }
-                // The server of the holder had no grace. Another one looks like its next life.
+                // The server that has granted the key is not in its grace, so this is another server.
                 Err(error) if error.kind == ErrorKind::Recovering => return Ok(true),
                 // A server that grants nothing, like a standby, gives no second holder.
                 Err(error) => log::debug!("{error}"),

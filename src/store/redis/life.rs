@@ -93,7 +93,7 @@ impl RedisStore {
         lives.starts.remove(&level);
     }
 
-    /// Runs an operation on a level. If a new life of the server lacks that level, this revives it, and runs the operation again.
+    /// Runs an operation on a level. If a new life of the server lacks that level, this reclaims it, and runs the operation again.
     pub(super) fn run_on_level(
         &self,
         options: RequestOptions,
@@ -112,8 +112,8 @@ impl RedisStore {
             return Ok(reply);
         }
         let starts = lock(&self.lives).starts.get(&level).cloned().unwrap_or_default();
-        let revival = [&*level.secret(), &micros(left), &former.lease, &former.hold, &starts];
-        if self.run_script_with(options, key, "revive", &revival)?.is("not yours")? {
+        let claim = [&*level.secret(), &micros(left), &former.lease, &former.hold, &starts];
+        if self.run_script_with(options, key, "reclaim", &claim)?.is("not yours")? {
             return Ok(reply);
         }
         log_info!(Retry, "{} has lost the lease of '{key}'; dlock has stored it again", self.info.name);

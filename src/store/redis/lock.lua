@@ -80,7 +80,7 @@ end
 -- The life of the server ------------------------------------------------------------------------------------
 
 -- A life of the server begins with its start or its promotion, and may lack the last writes of the life before. So it begins
--- with a grace, in which the server grants no key, and holders put their leases back: see revive().
+-- with a grace, in which the server grants no key, and holders reclaim their leases: see reclaim().
 --
 -- `life_id` is nil if the server does not tell.
 local life_id, life_began, grace_end
@@ -160,7 +160,7 @@ if ring then
     local grants = op == 'acquire' or op == 'pause' or op == 'schedule' or op == 'set' or op == 'forget' or op == 'remove'
       or op == 'delete'
     if grants or op == 'look' and not known or known and not old then elsewhere = {'ring', call('HGETALL', ring)} end
-    if op == 'revive' and known then return {'ring', call('HGETALL', ring)} end
+    if op == 'reclaim' and known then return {'ring', call('HGETALL', ring)} end
     if grants then return elsewhere end
   end
 end
@@ -1156,7 +1156,7 @@ end
 
 -- Renew and release -----------------------------------------------------------------------------------------
 
-local renew, revive, expire, release, withdraw
+local renew, reclaim, expire, release, withdraw
 do
   -- Extends a level. Never shortens it, and never revives a level that has ended.
   function renew(id, ttl)
@@ -1226,7 +1226,7 @@ do
   -- `starts` has the attempts of the job if the level has begun one, and is otherwise ''.
   --
   -- The first level comes back with any other. It may have no process, and the end of the other must not end the lease.
-  function revive(id, ttl, lease, text, starts)
+  function reclaim(id, ttl, lease, text, starts)
     local hold, former = find(lease), cjson.decode(text)
     local levels = former.levels
     if not hold then
@@ -1553,7 +1553,7 @@ do
   end
 end
 
--- Adds the life of the server to an answer, and what the holder of the level `id` needs to revive it in a later life.
+-- Adds the life of the server to an answer, and what the holder of the level `id` needs to reclaim it in a later life.
 local function with_life(answer, id)
   if not life_id then return answer end
   local hold = (answer[1] == 'granted' or answer[1] == 'until') and find_level(id)
@@ -1592,7 +1592,7 @@ else
   if node and op == 'renew' then note_tenure(tonumber(ARGV[5])) end
   prune(nil)
   if op == 'renew' then answer = renew(ARGV[4], ARGV[5]) end
-  if op == 'revive' then answer = revive(unpack(ARGV, 4)) end
+  if op == 'reclaim' then answer = reclaim(unpack(ARGV, 4)) end
   if op == 'release' and ARGV[5]:find('"has_died":true', 1, true) then
     answer = expire(ARGV[4])
   elseif op == 'release' then
