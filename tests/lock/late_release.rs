@@ -35,14 +35,17 @@ fn the_default_lease_leaves_175_seconds_before_the_stop_except_on_a_quorum(store
     }
 }
 
-#[test(quick(redis), ci(every_server))]
+#[test(quick(redis), ci(every_server), calm)]
 fn the_key_of_a_killed_dlock_is_free_once_its_work_has_ended(store: &Store) {
     let cleaned = store.path("cleaned");
     let script =
         format!("trap 'sleep 0.5; echo yes >{}; exit' TERM; echo ready; while :; do sleep 1; done", cleaned.display());
     let holder = store.holding("k", &["--ttl", "1h"], &script);
     holder.signal(SIGKILL);
+    let killed = Instant::now();
     store.run(&["run", "-w", "40", "k", "--", "cat", &cleaned.to_string_lossy()]).is(0, "yes\n", "");
+    // That is the default `--kill-after`, and a few seconds.
+    assert_within!(killed, Duration::from_secs(8));
     holder.finish().died_of(SIGKILL);
 }
 
