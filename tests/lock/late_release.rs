@@ -67,7 +67,7 @@ fn a_key_is_released_when_the_store_is_back(store: &Store) {
     proxy.delay(SILENCE);
     let began = Instant::now();
     // This reads stdout and stderr to their ends, so the process that stays behind must have closed them.
-    holder.finish().says(0, &["cannot release 'k'"]);
+    holder.finish().says(0, &["cannot release 'k'", "keeps trying"]);
     assert_within!(began, Duration::from_secs(12));
     assert_eq!(store.status("k")["held"], true);
     proxy.delay(Duration::ZERO);

@@ -289,13 +289,13 @@ fn report_release(
     ending: Option<&CommandExit>,
     result: Result<Released, StoreError>,
 ) {
+    // Only a run has an ending. All other processes of a container end with its first one.
+    let stays_behind = ending.is_some() && ttl.is_some() && std::process::id() != 1;
+    let remedy = if stays_behind { "; a process stays behind and keeps trying" } else { "" };
     match result {
         Ok(Released::NotYours) => {}
         Ok(_) => log_info!(Released, "released '{key}'"),
         Err(error) if ending.is_some_and(CommandExit::must_be_recorded) => {
-            // All other processes of a container end with its first one.
-            let remedy =
-                if ttl.is_some() && std::process::id() != 1 { "; a process stays behind and keeps trying" } else { "" };
             log_error!(
                 NotReleased,
                 "cannot record the success of '{key}', so the job may count as failed: {error}{remedy}"
@@ -303,7 +303,7 @@ fn report_release(
         }
         Err(error) => {
             let expiry = ttl.map_or_else(String::new, |ttl| format!("; its lease ends within {}", messages::span(ttl)));
-            log_warn!(NotReleased, "cannot release '{key}': {error}{expiry}");
+            log_warn!(NotReleased, "cannot release '{key}': {error}{remedy}{expiry}");
         }
     }
 }
