@@ -35,3 +35,22 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
     order.dedup();
     assert_order(&order, &["fix", "step", "urgent", "crowd", "before", "2", "after"]);
 }
+
+#[test(ci(mysql), all(postgres, nats, etcd), alone)]
+fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Store) {
+    const IN_RECORD: usize = 64;
+    let journal = Journal::new(store);
+    let holder = store.hold("k");
+    let mut crowd: Vec<Running> = (1..IN_RECORD).map(|_| start(store, &journal, "crowd", &[])).collect();
+    store.await_waiting("k", IN_RECORD - 1);
+    let last = join(store, &journal, "last", &[]);
+    crowd.extend((0..8).map(|_| join(store, &journal, "crowd", &[])));
+    let build = join(store, &journal, "build", &["--sequence", "1"]);
+    // Its end wakes the waiters beyond the record, which then choose anew whom they await.
+    store.run(&["unlock", "k", "--yes", "--lease", &lease_of(store, &last)]).is(0, "", "");
+    last.finish().says(75, &["removed from the queue"]);
+    all_succeed([holder].into_iter().chain(crowd).chain([build]));
+    let mut order = journal.entered();
+    order.dedup();
+    assert_order(&order, &["crowd", "build"]);
+}

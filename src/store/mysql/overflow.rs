@@ -146,8 +146,9 @@ impl MysqlBackend {
         place: u64,
     ) -> Result<Vec<LevelId>, RequestError> {
         if place < BATCH_SIZE as u64 {
-            let queue = self.read(connection, wait.key, wait.deadline())?.map(|snapshot| snapshot.current.queue);
-            return Ok(queue.iter().flatten().rev().map(|waiter| waiter.lease).collect());
+            let Some(snapshot) = self.read(connection, wait.key, wait.deadline())? else { return Ok(Vec::new()) };
+            // A waiter with terms may have come later. To await it would mean to sleep through one's own turn.
+            return Ok(snapshot.current.plain_waiters().rev().map(|waiter| waiter.lease).collect());
         }
         let results =
             connection.execute(&[self.statements.ahead_in_overflow(wait.key, entry, place / 4)], wait.deadline())?;
