@@ -1,8 +1,10 @@
 //! The same options behind more waiters than a record has room for.
 
+use std::time::{Duration, Instant};
+
 use super::{all_succeed, join, lease_of, start};
 use crate::support::journal::{Journal, assert_order};
-use crate::support::{Running, Store};
+use crate::support::{Running, Store, wait_for};
 
 /// The number of waiters that come at the same time.
 const CROWD: usize = 110;
@@ -38,17 +40,14 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
 
 #[test(ci(mysql), all(postgres, nats, etcd), alone)]
 fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Store) {
-    const IN_RECORD: usize = 64;
     let journal = Journal::new(store);
     let holder = store.hold("k");
-    let mut crowd: Vec<Running> = (1..IN_RECORD).map(|_| start(store, &journal, "crowd", &[])).collect();
-    store.await_waiting("k", IN_RECORD - 1);
-    let last = join(store, &journal, "last", &[]);
-    crowd.extend((0..8).map(|_| join(store, &journal, "crowd", &[])));
+    let crowd: Vec<Running> = (0..CROWD).map(|_| start(store, &journal, "crowd", &[])).collect();
+    store.await_waiting("k", CROWD);
     let build = join(store, &journal, "build", &["--sequence", "1"]);
-    // Its end wakes the waiters beyond the record, which then choose anew whom they await.
-    store.run(&["unlock", "k", "--yes", "--lease", &lease_of(store, &last)]).is(0, "", "");
-    last.finish().says(75, &["removed from the queue"]);
+    // A waiter beyond the record chooses anew whom it awaits each time that it renews its entry, which is 12 s at most.
+    let joined = Instant::now();
+    wait_for("a renewal of each entry", || joined.elapsed() > Duration::from_secs(13));
     all_succeed([holder].into_iter().chain(crowd).chain([build]));
     let mut order = journal.entered();
     order.dedup();
