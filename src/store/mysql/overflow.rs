@@ -136,8 +136,8 @@ impl MysqlBackend {
 
     /// Returns the levels whose end the waiter at a place of the overflow queue awaits, the best one first.
     ///
-    /// The first ones await the last waiter of the record. Each further one awaits a waiter a quarter of the way ahead. So few
-    /// wake at a time, and the chain of waits stays short; see [`super::presence`].
+    /// The first ones await the record's last waiter without terms. Each further one awaits a waiter a quarter of the way
+    /// ahead. So few wake at a time, and the chain of waits stays short; see [`super::presence`].
     fn awaited_in_overflow(
         &self,
         connection: &mut Connection,
