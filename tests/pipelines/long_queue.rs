@@ -1,7 +1,5 @@
 //! The same options behind more waiters than a record has room for.
 
-use std::time::{Duration, Instant};
-
 use super::{all_succeed, join, lease_of, start};
 use crate::support::journal::{Journal, assert_order};
 use crate::support::{Running, Store, wait_for};
@@ -38,16 +36,19 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
     assert_order(&order, &["fix", "step", "urgent", "crowd", "before", "2", "after"]);
 }
 
-#[test(ci(mysql), all(postgres, nats, etcd), alone)]
+/// Only on MySQL does a waiter beyond the record sleep until a certain other waiter ends.
+#[test(ci(mysql), alone)]
 fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
     let crowd: Vec<Running> = (0..CROWD).map(|_| start(store, &journal, "crowd", &[])).collect();
     store.await_waiting("k", CROWD);
     let build = join(store, &journal, "build", &["--sequence", "1"]);
-    // A waiter beyond the record chooses anew whom it awaits each time that it renews its entry, which is 12 s at most.
-    let joined = Instant::now();
-    wait_for("a renewal of each entry", || joined.elapsed() > Duration::from_secs(13));
+    // Such a waiter chooses anew whom it awaits each time that it renews its entry.
+    let entries = "FROM $T_life WHERE name < ' '";
+    let latest: u64 = store.mysql_sql(&format!("SELECT MAX(until) {entries}")).trim().parse().expect("an entry");
+    let unrenewed = format!("SELECT COUNT(*) {entries} AND until <= {latest}");
+    wait_for("a renewal of each entry", || store.mysql_sql(&unrenewed).trim() == "0");
     all_succeed([holder].into_iter().chain(crowd).chain([build]));
     let mut order = journal.entered();
     order.dedup();
