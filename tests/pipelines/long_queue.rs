@@ -1,5 +1,7 @@
 //! The same options behind more waiters than a record has room for.
 
+use nix::sys::signal::Signal;
+
 use super::{all_succeed, join, lease_of, start};
 use crate::support::journal::{Journal, assert_order};
 use crate::support::{Running, Store, wait_for};
@@ -53,4 +55,25 @@ fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Stor
     let mut order = journal.entered();
     order.dedup();
     assert_order(&order, &["crowd", "build"]);
+}
+
+#[test(ci(mysql), alone)]
+fn waiters_beyond_the_record_keep_their_turn_behind_a_frozen_one(store: &Store) {
+    let journal = Journal::new(store);
+    let holder = store.hold("k");
+    let crowd: Vec<Running> = (0..80).map(|_| start(store, &journal, "crowd", &[])).collect();
+    store.await_waiting("k", crowd.len());
+    let frozen = join(store, &journal, "frozen", &[]);
+    frozen.freeze();
+    // Some of these await the end of the frozen waiter.
+    let names: Vec<String> = (0..12).map(|number| number.to_string()).collect();
+    let later: Vec<Running> = names.iter().map(|name| join(store, &journal, name, &[])).collect();
+    let its_entry = format!("name < ' ' AND lease LIKE '%{}%'", lease_of(store, &frozen));
+    let expired = store.mysql_sql(&format!("UPDATE $T_life SET until = 0 WHERE {its_entry}; SELECT ROW_COUNT()"));
+    assert_eq!(expired.trim(), "1");
+    all_succeed([holder].into_iter().chain(crowd).chain(later));
+    let order: Vec<String> = journal.entered().into_iter().filter(|name| name != "crowd").collect();
+    assert_eq!(order, names);
+    frozen.signal(Signal::SIGCONT);
+    all_succeed([frozen]);
 }

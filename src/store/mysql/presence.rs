@@ -114,10 +114,13 @@ impl MysqlBackend {
 }
 
 /// Returns the levels that a change by `me` has removed from a record or has asked to release the key, without `me`.
-pub(super) fn evicted(before: &Record, after: &Record, me: Option<LevelId>) -> Vec<LevelId> {
+///
+/// The waiters that have `left` the overflow queue count as well, unless they are in the record now.
+pub(super) fn evicted(before: &Record, after: &Record, left: &[LevelId], me: Option<LevelId>) -> Vec<LevelId> {
     let holders = before.holders.iter().flat_map(|holder| &holder.levels).map(|level| level.id);
     let in_overflow = after.removed_since(before).filter(|level| before.standing(*level) == LevelState::Gone);
-    let levels = holders.chain(before.queue.iter().map(|waiter| waiter.lease)).chain(in_overflow);
+    let levels =
+        holders.chain(before.queue.iter().map(|waiter| waiter.lease)).chain(in_overflow).chain(left.iter().copied());
     let is_evicted = |level: &LevelId| match after.standing(*level) {
         LevelState::Gone => true,
         state => state == LevelState::Holding { revoked: true } && state != before.standing(*level),

@@ -155,7 +155,7 @@ impl Transactions for MysqlBackend {
             // The change has taken effect. A later one deletes the rows that stay after an error.
             let _ = connection.execute(&clean_up, until);
         }
-        let mut ended = evicted(&write.before.current, &write.after, me);
+        let mut ended = evicted(&write.before.current, &write.after, &write.overflow.left, me);
         if after.is_some() {
             connection.is_present = has_presence && results[committed_at - 1].number(0) == Some(1);
         } else if before.is_some() && results.last().and_then(|result| result.number(0)) != Some(1) {
