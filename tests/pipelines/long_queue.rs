@@ -1,10 +1,8 @@
 //! The same options behind more waiters than a record has room for.
 
-use nix::sys::signal::Signal;
-
 use super::{all_succeed, join, lease_of, start};
 use crate::support::journal::{Journal, assert_order};
-use crate::support::{Running, Store, wait_for};
+use crate::support::{Running, Store};
 
 /// The number of waiters that come at the same time.
 const CROWD: usize = 110;
@@ -39,6 +37,7 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
 }
 
 /// Only on MySQL does a waiter beyond the record sleep until a certain other waiter ends.
+#[cfg(feature = "mysql")]
 #[test(ci(mysql), alone)]
 fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Store) {
     let journal = Journal::new(store);
@@ -50,13 +49,14 @@ fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Stor
     let entries = "FROM $T_life WHERE name < ' '";
     let latest: u64 = store.mysql_sql(&format!("SELECT MAX(until) {entries}")).trim().parse().expect("an entry");
     let unrenewed = format!("SELECT COUNT(*) {entries} AND until <= {latest}");
-    wait_for("a renewal of each entry", || store.mysql_sql(&unrenewed).trim() == "0");
+    crate::support::wait_for("a renewal of each entry", || store.mysql_sql(&unrenewed).trim() == "0");
     all_succeed([holder].into_iter().chain(crowd).chain([build]));
     let mut order = journal.entered();
     order.dedup();
     assert_order(&order, &["crowd", "build"]);
 }
 
+#[cfg(feature = "mysql")]
 #[test(ci(mysql), alone)]
 fn waiters_beyond_the_record_keep_their_turn_behind_a_frozen_one(store: &Store) {
     let journal = Journal::new(store);
@@ -74,6 +74,6 @@ fn waiters_beyond_the_record_keep_their_turn_behind_a_frozen_one(store: &Store) 
     all_succeed([holder].into_iter().chain(crowd).chain(later));
     let order: Vec<String> = journal.entered().into_iter().filter(|name| name != "crowd").collect();
     assert_eq!(order, names);
-    frozen.signal(Signal::SIGCONT);
+    frozen.signal(nix::sys::signal::Signal::SIGCONT);
     all_succeed([frozen]);
 }
