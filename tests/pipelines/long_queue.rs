@@ -42,18 +42,20 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
 fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
-    let crowd: Vec<Running> = (0..CROWD).map(|_| start(store, &journal, "crowd", &[])).collect();
+    let crowd: Vec<Running> = (0..CROWD).map(|number| start(store, &journal, &number.to_string(), &[])).collect();
     store.await_waiting("k", CROWD);
-    let build = join(store, &journal, "build", &["--sequence", "1"]);
+    let number_of = |pid: &i32| crowd.iter().position(|run| run.pid().as_raw() == *pid).expect("it is in the crowd");
+    let mut order: Vec<String> = store.queue("k").iter().map(|pid| number_of(pid).to_string()).collect();
+    order.push("build".into());
+    // An exclusive build would await the waiters that await it, and MySQL would often end that circle of waits in time.
+    let build = join(store, &journal, "build", &["--sequence", "1", "--slots", "2"]);
     // Such a waiter chooses anew whom it awaits each time that it renews its entry.
     let entries = "FROM $T_life WHERE name < ' '";
     let latest: u64 = store.mysql_sql(&format!("SELECT MAX(until) {entries}")).trim().parse().expect("an entry");
     let unrenewed = format!("SELECT COUNT(*) {entries} AND until <= {latest}");
     crate::support::wait_for("a renewal of each entry", || store.mysql_sql(&unrenewed).trim() == "0");
     all_succeed([holder].into_iter().chain(crowd).chain([build]));
-    let mut order = journal.entered();
-    order.dedup();
-    assert_order(&order, &["crowd", "build"]);
+    journal.assert_order(&order);
 }
 
 #[cfg(feature = "mysql")]
@@ -73,7 +75,7 @@ fn waiters_beyond_the_record_keep_their_turn_behind_a_frozen_one(store: &Store) 
     assert_eq!(expired.trim(), "1");
     all_succeed([holder].into_iter().chain(crowd).chain(later));
     let order: Vec<String> = journal.entered().into_iter().filter(|name| name != "crowd").collect();
-    assert_eq!(order, names);
+    assert_order(&order, &names);
     frozen.signal(nix::sys::signal::Signal::SIGCONT);
     all_succeed([frozen]);
 }
