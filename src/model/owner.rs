@@ -213,7 +213,7 @@ impl Terms {
     }
 
     /// Returns the rank of a waiter while the key is paused. A lower rank stands further ahead.
-    pub(crate) const fn rank_in_pause(&self) -> u8 {
+    pub(super) const fn rank_in_pause(&self) -> u8 {
         match (self.ignore_pause, self.first) {
             (true, true) => 0,
             (true, false) => 1,

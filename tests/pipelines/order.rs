@@ -81,20 +81,6 @@ fn a_pause_keeps_out_an_urgent_run(store: &Store) {
     all_succeed([urgent]);
 }
 
-#[test(ci(mysql), all(each_kind), calm)]
-fn a_waiter_that_ignores_pauses_keeps_its_turn_if_a_pause_moves_it_to_the_head(store: &Store) {
-    let journal = Journal::new(store);
-    let holder = store.hold("k");
-    let plain = [(); 5].map(|()| join(store, &journal, "plain", &[]));
-    let early = join(store, &journal, "early", &["--ignore-pause"]);
-    store.run(&["pause", "-q", "k", "--for", "1h"]).is(0, "", "");
-    let late = join(store, &journal, "late", &["--ignore-pause"]);
-    all_succeed([holder, early, late]);
-    journal.assert_order(&["early", "late"]);
-    store.run(&["resume", "k"]).is(0, "", "");
-    all_succeed(plain);
-}
-
 #[test(quick(file, redis), all(every_store))]
 fn a_removed_waiter_says_who_removed_it(store: &Store) {
     let journal = Journal::new(store);

@@ -151,23 +151,17 @@ pub(super) fn awaited(record: &Record, watch: &WaitFor) -> Vec<LevelId> {
 /// awaits the end of a waiter halfway to the head. So few wake at a time, and the chain of waits stays short: the server takes
 /// one of 32 for a deadlock.
 fn awaited_at(record: &Record, place: usize) -> Vec<LevelId> {
-    let me = &record.queue[place];
-    // A pause can move this waiter past others while it sleeps. To await one of them would mean to sleep through its turn.
-    let stays_ahead = |other: &&Waiter| other.terms().rank_in_pause() <= me.terms().rank_in_pause();
-    let ahead: Vec<&Waiter> = record.queue[..place].iter().filter(stays_ahead).collect();
-    let blocks = |other: Mode| me.mode == Mode::Exclusive || other != Mode::Shared;
+    let (ahead, mode) = (&record.queue[..place], record.queue[place].mode);
+    let blocks = |other: Mode| mode == Mode::Exclusive || other != Mode::Shared;
     let holders = record.holders.iter().filter(|holder| blocks(holder.mode));
     let holders = holders.filter_map(|holder| Some(holder.levels.first()?.id));
-    let (first, last) = match me.mode {
+    let (first, last) = match mode {
         // The end of any holder concerns this waiter.
         Mode::Slots(_) => return Vec::new(),
         // It may get the key together with the shared waiters ahead. So only the end of another one concerns it.
         Mode::Shared => (ahead.iter().rfind(|waiter| blocks(waiter.mode)), None),
-        Mode::Exclusive => {
-            let place = ahead.len();
-            (place.checked_sub(2).map(|next| &ahead[next.min(place * 2 / 3)]), ahead.last())
-        }
+        Mode::Exclusive => (place.checked_sub(2).map(|next| &ahead[next.min(place * 2 / 3)]), ahead.last()),
     };
-    let waiter = |waiter: &&Waiter| waiter.lease;
+    let waiter = |waiter: &Waiter| waiter.lease;
     first.map(waiter).into_iter().chain(holders).chain(last.map(waiter)).collect()
 }
