@@ -4,3 +4,5 @@ s/env!\("CARGO_PKG_VERSION"\)/"0.8.0"/
 s|"--ignore-signal=XFSZ", program\]|"--ignore-signal=XFSZ", concat!("LD_PRELOAD=", env!("CARGO_MANIFEST_DIR"), "/old_server.so"), program]|
 # Redis has one further key.
 s|("the server lists its keys"\);)$|\1 keys.retain(\|key\| !key.ends_with(":server"));|
+# The guardian looks at background work from time to time, so it is never at rest for long.
+/wait_for\("processes at rest", \|\| \{/s/$/ now = measure();/
