@@ -250,8 +250,9 @@ fn one_slow_renewal_does_not_delay_the_hedges_of_a_long_lease() {
         let due = cell.renewals.due();
         cell.network.set_weather(Weather::Slow(cell.ttl / 8), due.after(Duration::from_secs(1)));
         cell.renew(1).expect("the store is fast enough");
-        // The first hedge is due after 10 s. With an outage of just that length, the jitter would decide whether it arrives.
-        let until = BootInstant::now().max(cell.renewals.due()).after(Duration::from_secs(9));
+        // Each call of `due` has its own jitter. After this sleep, the renewal cannot begin before the outage does.
+        sleep(cell.renewals.due().left());
+        let until = BootInstant::now().after(Duration::from_secs(10));
         cell.network.cut(Cut { from: BootInstant::now(), until });
         cell.renew(1).is_ok() && BootInstant::now() < until.after(Duration::from_secs(2))
     });
