@@ -36,9 +36,7 @@ fn all_options_work_behind_a_hundred_waiters(store: &Store) {
     assert_order(&order, &["fix", "step", "urgent", "crowd", "before", "2", "after"]);
 }
 
-/// Only on MySQL does a waiter beyond the record sleep until a certain other waiter ends.
-#[cfg(feature = "mysql")]
-#[test(ci(mysql), alone)]
+#[test(ci(mysql), all(postgres, nats, etcd), alone)]
 fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Store) {
     let journal = Journal::new(store);
     let holder = store.hold("k");
@@ -49,11 +47,14 @@ fn waiters_beyond_the_record_keep_their_turn_ahead_of_a_later_build(store: &Stor
     order.push("build".into());
     // An exclusive build would await the waiters that await it, and MySQL would often end that circle of waits in time.
     let build = join(store, &journal, "build", &["--sequence", "1", "--slots", "2"]);
-    // Such a waiter chooses anew whom it awaits each time that it renews its entry.
-    let entries = "FROM $T_life WHERE name < ' '";
-    let latest: u64 = store.mysql_sql(&format!("SELECT MAX(until) {entries}")).trim().parse().expect("an entry");
-    let unrenewed = format!("SELECT COUNT(*) {entries} AND until <= {latest}");
-    crate::support::wait_for("a renewal of each entry", || store.mysql_sql(&unrenewed).trim() == "0");
+    // On MySQL, a waiter beyond the record chooses anew whom it awaits each time that it renews its entry.
+    #[cfg(feature = "mysql")]
+    if store.url().starts_with("mysql") {
+        let entries = "FROM $T_life WHERE name < ' '";
+        let latest: u64 = store.mysql_sql(&format!("SELECT MAX(until) {entries}")).trim().parse().expect("an entry");
+        let unrenewed = format!("SELECT COUNT(*) {entries} AND until <= {latest}");
+        crate::support::wait_for("a renewal of each entry", || store.mysql_sql(&unrenewed).trim() == "0");
+    }
     all_succeed([holder].into_iter().chain(crowd).chain([build]));
     journal.assert_order(&order);
 }
