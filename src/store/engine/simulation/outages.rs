@@ -252,9 +252,10 @@ fn one_slow_renewal_does_not_delay_the_hedges_of_a_long_lease() {
         cell.renew(1).expect("the store is fast enough");
         // Each call of `due` has its own jitter. After this sleep, the renewal cannot begin before the outage does.
         sleep(cell.renewals.due().left());
-        let until = BootInstant::now().after(Duration::from_secs(10));
-        cell.network.cut(Cut { from: BootInstant::now(), until });
-        cell.renew(1).is_ok() && BootInstant::now() < until.after(Duration::from_secs(2))
+        let back_at = BootInstant::now().after(Duration::from_secs(10));
+        // A cut includes its last moment.
+        cell.network.cut(Cut { from: BootInstant::now(), until: back_at.before(Duration::from_nanos(1)) });
+        cell.renew(1).is_ok() && BootInstant::now() < back_at.after(Duration::from_secs(2))
     });
 }
 
