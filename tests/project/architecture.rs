@@ -54,7 +54,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The folders whose files import neither each other in a circle, nor an item of their `mod.rs`.
+/// The folders whose files import neither each other in a circle, nor an item that their `mod.rs` defines.
 const FOLDERS_WITHOUT_CIRCLES: &[&str] = &[
     "child",
     "cli",
@@ -65,13 +65,16 @@ const FOLDERS_WITHOUT_CIRCLES: &[&str] = &[
     "events",
     "holder",
     "holder/wait",
+    "job",
     "keeper",
+    "model",
     "os",
     "output",
     "run",
     "run/lease",
     "scheduler",
     "store/api",
+    "store/engine",
     "store/net",
     "store/registry",
     "store/sql",
@@ -205,6 +208,16 @@ fn names_after(text: &str, prefix: &str) -> Vec<String> {
     names
 }
 
+/// Returns the names that the text of a `mod.rs` exports from its files, each with its file.
+fn reexports(text: &str) -> BTreeMap<String, String> {
+    let mut files = BTreeMap::new();
+    for statement in text.split("use self::").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let Some((file, _)) = statement.split_once("::") else { continue };
+        files.extend(names_after(statement, &format!("{file}::")).into_iter().map(|name| (name, file.into())));
+    }
+    files
+}
+
 #[test]
 fn modules_do_not_import_each_other_in_a_circle() {
     let row = |(name, may): &(&str, &[&str])| ((*name).into(), may.iter().map(|&import| import.into()).collect());
@@ -216,6 +229,8 @@ fn modules_do_not_import_each_other_in_a_circle() {
 fn the_files_of_a_folder_do_not_import_each_other_in_a_circle() {
     let sources = sources();
     for folder in FOLDERS_WITHOUT_CIRCLES {
+        let root = sources.iter().find(|source| source.path == format!("{folder}/mod.rs"));
+        let reexports = reexports(&root.expect("the folder has that file").text);
         // A folder inside counts as one file.
         let mut files: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for Source { path, text } in &sources {
@@ -228,11 +243,12 @@ fn the_files_of_a_folder_do_not_import_each_other_in_a_circle() {
             let code = code.join("\n");
             let absolute = names_after(&code, &format!("crate::{}::", folder.replace('/', "::")));
             let relative = names_after(&code, &"super::".repeat(module.split('/').count()));
+            let used = absolute.into_iter().chain(relative).map(|used| reexports.get(&used).cloned().unwrap_or(used));
             // A second `super` leaves the folder.
-            let used = absolute.into_iter().chain(relative).filter(|used| used != name && used != "super");
+            let used = used.filter(|used| ![name, "self", "super"].contains(&used.as_str()));
             files.entry(name.into()).or_default().extend(used);
         }
-        files.remove("mod").expect("the folder has that file");
+        files.remove("mod");
         for (name, used) in &files {
             let item = used.iter().find(|used| !files.contains_key(*used));
             assert_eq!(item, None, "{folder}/{name} uses an item of mod.rs");
