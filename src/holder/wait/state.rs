@@ -420,7 +420,7 @@ impl WaitState {
             }
             None => Outage { since: self.step_began, error, refusals: 0 },
             // The last tries may have too little time for a distant store. An earlier error then names the cause.
-            Some(outage) if was_cut_short && [error.kind, ErrorKind::Crowded].contains(&outage.error.kind) => outage,
+            Some(outage) if was_cut_short => outage,
             Some(outage) => Outage { error, ..outage },
         };
         outage.refusals = if outage.error.is_temporary() { 0 } else { outage.refusals + 1 };
@@ -488,6 +488,7 @@ pub(crate) enum End {
 mod tests {
     use super::*;
     use crate::holder::wait::limit::Timeouts;
+    use crate::store::Rejection;
 
     #[test]
     fn a_try_without_an_answer_does_not_excuse_the_store_as_slow() {
@@ -501,5 +502,28 @@ mod tests {
         }
         assert!(matches!(state.end(at(10_100)), Some(End::GaveUp)));
         assert!(state.limit.needs_fresh_answer(at(10), at(10_100)));
+    }
+
+    #[test]
+    fn a_last_try_that_is_too_short_does_not_hide_what_the_store_has_said() {
+        let timeouts = Timeouts { wait: None, store: Duration::from_secs(2), release: Duration::MAX };
+        let unknown = StoreError { rejection: Some(Rejection::Unknown), ..StoreError::new(ErrorKind::Unfit, "423") };
+        let latency = Duration::from_millis(600);
+        let mut now = BootInstant::since_boot(Duration::ZERO);
+        let (mut state, mut step) = WaitState::start(WaitLimit::new(timeouts, now), now, true, Duration::ZERO);
+        loop {
+            let (took, news) = match step {
+                Step::Try(timeout) if timeout < latency => {
+                    (timeout, News::Failed(StoreError::new(ErrorKind::Unreachable, "it did not answer in time")))
+                }
+                Step::Try(_) => (latency, News::Failed(unknown.clone())),
+                Step::Sleep(time) | Step::Watch(time) => (time, News::Woken),
+                Step::Stop => break,
+            };
+            now = now.after(took);
+            step = state.next(now, news, true, Duration::ZERO);
+        }
+        let end = state.end(now);
+        assert!(matches!(&end, Some(End::Failed(error)) if error.message == "423; gave up after 2s"), "{end:?}");
     }
 }
