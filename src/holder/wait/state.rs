@@ -43,8 +43,22 @@ struct Crowd {
 struct Outage {
     since: BootInstant,
     error: StoreError,
+    /// How long the step with that error has taken.
+    took: Duration,
     /// How often in a row the store has refused the credentials.
     refusals: u32,
+}
+
+impl Outage {
+    /// Returns whether the error of this outage names the cause better than a later `error`, for which a try has used up its
+    /// `timeout`. The last tries may have too little time for a distant store.
+    fn explains(&self, error: &StoreError, timeout: Duration) -> bool {
+        if [error.kind, ErrorKind::Crowded].contains(&self.error.kind) {
+            return timeout < REQUEST_TIMEOUT;
+        }
+        // The store has given a reason. Only a silence that is much longer than that answer shows that it is down now.
+        error.kind == ErrorKind::Unreachable && timeout <= FIRST_TIMEOUT.max(self.took * 2)
+    }
 }
 
 /// The state of a wait.
@@ -376,7 +390,7 @@ impl WaitState {
         if error.kind == ErrorKind::Crowded || !retry_after.is_zero() {
             self.crowd = Some(Crowd { since: now, error: error.clone(), backoff: QUEUED_BACKOFF.0 });
         }
-        self.outage = Some(Outage { since: now.after(retry_after), error, refusals: 0 });
+        self.outage = Some(Outage { since: now.after(retry_after), error, took: Duration::ZERO, refusals: 0 });
         Step::Sleep(retry_after)
     }
 
@@ -408,20 +422,22 @@ impl WaitState {
 
     /// Tries a store again until its time is over. `failed` is the try.
     fn unreachable(&mut self, now: BootInstant, failed: Step, error: StoreError, retry_after: Duration) -> Step {
-        let is_short = matches!(failed, Step::Try(timeout) if timeout < REQUEST_TIMEOUT);
-        let was_cut_short = is_short && has_timed_out(failed, now.since(self.step_began));
+        let took = now.since(self.step_began);
+        let used_up = match failed {
+            Step::Try(timeout) if has_timed_out(failed, took) => Some(timeout),
+            _ => None,
+        };
         let mut outage = match self.outage.take() {
             // A try of a client that has waited before may have been too short for a slow store, and does not count.
-            None if self.limit.has_waited => Outage { since: now, error, refusals: 0 },
+            None if self.limit.has_waited => Outage { since: now, error, took, refusals: 0 },
             // The first try is short, so another one follows in any case.
             None if retry_after.is_zero() => {
-                self.outage = Some(Outage { since: self.step_began, error, refusals: 0 });
+                self.outage = Some(Outage { since: self.step_began, error, took, refusals: 0 });
                 return self.next_try(now, true);
             }
-            None => Outage { since: self.step_began, error, refusals: 0 },
-            // The last tries may have too little time for a distant store. An earlier error then names the cause.
-            Some(outage) if was_cut_short => outage,
-            Some(outage) => Outage { error, ..outage },
+            None => Outage { since: self.step_began, error, took, refusals: 0 },
+            Some(outage) if used_up.is_some_and(|timeout| outage.explains(&error, timeout)) => outage,
+            Some(outage) => Outage { error, took, ..outage },
         };
         outage.refusals = if outage.error.is_temporary() { 0 } else { outage.refusals + 1 };
         let backoff = self.crowd.as_ref().map_or(backoff_after_refusals(outage.refusals), |crowd| crowd.backoff);
@@ -486,6 +502,8 @@ pub(crate) enum End {
 
 #[cfg(test)]
 mod tests {
+    use std::iter;
+
     use super::*;
     use crate::holder::wait::limit::Timeouts;
     use crate::store::Rejection;
@@ -504,26 +522,37 @@ mod tests {
         assert!(state.limit.needs_fresh_answer(at(10), at(10_100)));
     }
 
-    #[test]
-    fn a_last_try_that_is_too_short_does_not_hide_what_the_store_has_said() {
-        let timeouts = Timeouts { wait: None, store: Duration::from_secs(2), release: Duration::MAX };
+    /// Returns the error after `--store-timeout`, if each try gets the status 423 after the next of these `latencies`.
+    fn last_error(store_timeout: u64, mut latencies: impl Iterator<Item = u64>) -> String {
+        let timeouts = Timeouts { wait: None, store: Duration::from_secs(store_timeout), release: Duration::MAX };
         let unknown = StoreError { rejection: Some(Rejection::Unknown), ..StoreError::new(ErrorKind::Unfit, "423") };
-        let latency = Duration::from_millis(600);
         let mut now = BootInstant::since_boot(Duration::ZERO);
         let (mut state, mut step) = WaitState::start(WaitLimit::new(timeouts, now), now, true, Duration::ZERO);
         loop {
             let (took, news) = match step {
-                Step::Try(timeout) if timeout < latency => {
-                    (timeout, News::Failed(StoreError::new(ErrorKind::Unreachable, "it did not answer in time")))
-                }
-                Step::Try(_) => (latency, News::Failed(unknown.clone())),
+                Step::Try(timeout) => match latencies.next().map(Duration::from_millis) {
+                    Some(latency) if latency <= timeout => (latency, News::Failed(unknown.clone())),
+                    _ => (timeout, News::Failed(StoreError::new(ErrorKind::Unreachable, "silence"))),
+                },
                 Step::Sleep(time) | Step::Watch(time) => (time, News::Woken),
                 Step::Stop => break,
             };
             now = now.after(took);
             step = state.next(now, news, true, Duration::ZERO);
         }
-        let end = state.end(now);
-        assert!(matches!(&end, Some(End::Failed(error)) if error.message == "423; gave up after 2s"), "{end:?}");
+        let Some(End::Failed(error)) = state.end(now) else { panic!("the wait has not failed") };
+        error.message
+    }
+
+    #[test]
+    fn a_last_try_that_is_too_short_does_not_hide_what_the_store_has_said() {
+        for (timeout, latency) in [(2, 600), (2, 1100), (20, 6000)] {
+            assert_eq!(last_error(timeout, iter::repeat(latency)), format!("423; gave up after {timeout}s"));
+        }
+    }
+
+    #[test]
+    fn an_old_answer_does_not_hide_that_the_store_has_fallen_silent() {
+        assert_eq!(last_error(5, iter::once(10)), "silence; gave up after 5s");
     }
 }
