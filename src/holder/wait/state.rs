@@ -50,8 +50,9 @@ struct Outage {
 }
 
 impl Outage {
-    /// Returns whether the error of this outage names the cause better than a later `error`, for which a try has used up its
-    /// `timeout`. The last tries may have too little time for a distant store.
+    /// Returns whether the error of this outage names the cause better than a later `error`.
+    ///
+    /// The later try has used up its `timeout`, which may have been too short for a distant store.
     fn explains(&self, error: &StoreError, timeout: Duration) -> bool {
         if [error.kind, ErrorKind::Crowded].contains(&self.error.kind) {
             return timeout < REQUEST_TIMEOUT;
