@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::address::{END_SUFFIX, liveness_name};
 use super::error::RequestError;
+use super::notify::notification;
 use super::snapshot::{LivenessKey, Snapshot};
 use super::transact::{RecordWriter, WriteOutcome, is_full};
 use super::wire::answer::{Done, Refusal};
@@ -19,6 +20,7 @@ use crate::codes::log_info;
 use crate::model::{LevelId, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::engine::Backend as _;
+use crate::store::engine::notify::{LOOK, WATCHERS};
 
 /// The shortest lease that etcd grants.
 pub(super) const MIN_TTL: Duration = Duration::from_secs(2);
@@ -78,7 +80,8 @@ impl RecordWriter<'_> {
         let name = format!("{}{}", self.backend.address.key_prefix(self.key), liveness_name(me));
         let renewal =
             vec![api::put(&name, lease.liveness_value().as_bytes(), Some(lease.id)), self.lease_end(span).put(&name)];
-        match self.swap(connection, lease.grant.as_slice(), api::revision_is(&name, liveness_key.revision), renewal) {
+        let is_unchanged = api::revision_is(&name, liveness_key.revision);
+        match self.swap(connection, lease.grant.as_slice(), vec![is_unchanged], renewal) {
             Err(failure) if is_full(&failure) => {
                 Ok(WriteOutcome::from_renewal(self.renew_in_place(connection, me, liveness_key, snapshot)?))
             }
@@ -165,7 +168,9 @@ impl RecordWriter<'_> {
     }
 
     /// Deletes the liveness key of a waiter that leaves the queue. Returns `false` if the caller is no such waiter, or
-    /// if the key has changed.
+    /// if a liveness key has changed.
+    ///
+    /// Only the first [`WATCHERS`] waiters notice that deletion. If the caller is among them, it wakes the new first ones.
     pub(super) fn leave_queue(
         &self,
         connection: &mut Connection,
@@ -177,10 +182,19 @@ impl RecordWriter<'_> {
         };
         let Some(me) = self.me.filter(leaves) else { return Ok(false) };
         let Some(liveness_key) = snapshot.liveness.get(&liveness_name(me)) else { return Ok(false) };
-        let name = format!("{}{}", self.backend.address.key_prefix(self.key), liveness_name(me));
+        let prefix = self.backend.address.key_prefix(self.key);
+        let name = format!("{prefix}{}", liveness_name(me));
         // If the key was granted to the caller meanwhile, its liveness key has a newer revision.
-        let ended =
-            self.swap(connection, &[], api::revision_is(&name, liveness_key.revision), vec![api::delete(&name)])?;
+        let mut conditions = vec![api::revision_is(&name, liveness_key.revision)];
+        let mut operations = vec![api::delete(&name)];
+        if snapshot.current.queue.iter().take(WATCHERS).any(|waiter| waiter.lease == me) {
+            for waiter in record.queue.iter().take(WATCHERS) {
+                let Some(look) = notification(&prefix, snapshot, waiter.lease, LOOK) else { continue };
+                conditions.extend(look.condition);
+                operations.push(look.operation);
+            }
+        }
+        let ended = self.swap(connection, &[], conditions, operations)?;
         Ok(matches!(ended, WriteOutcome::Written(_)))
     }
 

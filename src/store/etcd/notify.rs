@@ -24,7 +24,7 @@ const MAX_QUEUE: usize = 32;
 pub(super) struct Notification {
     pub(super) operation: Operation,
     /// The condition for it, if it is not part of the transaction that writes the record.
-    condition: Option<Compare>,
+    pub(super) condition: Option<Compare>,
 }
 
 impl EtcdBackend {
@@ -119,15 +119,23 @@ pub(super) fn notifications(
 ) -> Vec<Notification> {
     let notifications = notify::notifications(&snapshot.current, record, me).unwrap_or_default();
     let written = notifications.iter().map(|(to, _)| *to).collect();
-    let notification = |(to, message): (LevelId, &str)| {
-        let liveness_key =
-            snapshot.liveness.get(&liveness_name(to)).filter(|_| record.standing(to) != LevelState::Gone)?;
+    let with_offer = |(to, message): (LevelId, &str)| {
         let message = if message == ACT { offer(to, snapshot, record, &written) } else { message.into() };
-        let name = format!("{prefix}{}", liveness_name(to));
-        let condition = Some(api::revision_is(&name, liveness_key.revision));
-        Some(Notification { operation: api::put(&name, message.as_bytes(), Some(liveness_key.lease)), condition })
+        notification(prefix, snapshot, to, &message)
     };
-    notifications.into_iter().filter_map(notification).collect()
+    notifications
+        .into_iter()
+        .filter(|(to, _)| record.standing(*to) != LevelState::Gone)
+        .filter_map(with_offer)
+        .collect()
+}
+
+/// Returns the operation that sends a `message` to a level. Returns `None` if the level has no liveness key.
+pub(super) fn notification(prefix: &str, snapshot: &Snapshot, to: LevelId, message: &str) -> Option<Notification> {
+    let liveness_key = snapshot.liveness.get(&liveness_name(to))?;
+    let name = format!("{prefix}{}", liveness_name(to));
+    let condition = Some(api::revision_is(&name, liveness_key.revision));
+    Some(Notification { operation: api::put(&name, message.as_bytes(), Some(liveness_key.lease)), condition })
 }
 
 /// The revision and the lease of each liveness key, by its name. The revision is 0 if the transaction writes the key.

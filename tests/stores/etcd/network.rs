@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::Signal::SIGKILL;
+use nix::sys::signal::Signal::{SIGKILL, SIGTERM};
 use serde_json::json;
 
 use super::BOUNDED;
-use crate::support::etcd::client::{ask, encoded};
+use crate::support::etcd::client::{all_under, ask, encoded};
 use crate::support::etcd::proxy::{Fault, Proxy};
 use crate::support::etcd::{Server, on_both, shared_cluster, usual_etcd};
 use crate::support::{Running, Store, has, wait_for};
@@ -116,6 +116,32 @@ fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
         waiter.finish().says(75, &["gave up after 2s"]);
         assert_eq!(near.status("k")["queue"], json!([]));
         holder.finish().is(0, "", "");
+    });
+}
+
+/// Such waiters only delete their liveness keys. The third waiter has watched only its own key so far.
+#[test(all(etcd), calm)]
+fn waiters_that_lose_each_swap_when_they_leave_wake_the_next_waiter() {
+    on_both(|program| {
+        let near = Store::on_etcd(program);
+        let (proxy, far) = behind(&near);
+        let holder = near.hold("k");
+        let mut leaving = [(); 2].map(|()| far.waiting("k", &BOUNDED, "true"));
+        let third = near.waiting("k", &BOUNDED, "echo in");
+        proxy.delay(Duration::from_millis(40));
+        let record = near.etcd().record("k");
+        let entries = || all_under(near.etcd().host(), record.trim_end_matches("record"));
+        let text = entries().into_iter().find(|entry| entry.path == record).expect("a record").value;
+        for waiter in &mut leaving {
+            waiter.signal(SIGTERM);
+            while !waiter.has_ended() {
+                near.etcd().put("k", &text);
+            }
+        }
+        assert_eq!(near.queue("k"), [third.pid().as_raw()]);
+        assert!(entries().iter().any(|entry| entry.value == "look"), "the third waiter sleeps on");
+        holder.finish().is(0, "", "");
+        third.finish().is(0, "in\n", "");
     });
 }
 

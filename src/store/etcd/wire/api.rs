@@ -209,9 +209,9 @@ struct TxnRequest {
     failure: Vec<Operation>,
 }
 
-/// Returns a transaction that applies all operations in `success` if `compare` is true, and `failure` if not.
-pub(in crate::store) fn txn(compare: Compare, success: Vec<Operation>, failure: Operation) -> Rpc<Txn> {
-    request(TXN, TxnRequest { compare: vec![compare], success, failure: vec![failure] })
+/// Returns a transaction that applies all operations in `success` if all of `compare` are true, and `failure` if not.
+pub(in crate::store) fn txn(compare: Vec<Compare>, success: Vec<Operation>, failure: Operation) -> Rpc<Txn> {
+    request(TXN, TxnRequest { compare, success, failure: vec![failure] })
 }
 
 /// Returns a transaction that applies one operation, either always or if `compare` is true.
