@@ -43,8 +43,8 @@ struct Crowd {
 struct Outage {
     since: BootInstant,
     error: StoreError,
-    /// How long the step with that error has taken.
-    took: Duration,
+    /// For how much longer tries may go without an answer before the store counts as silent.
+    silence_left: Duration,
     /// How often in a row the store has refused the credentials.
     refusals: u32,
 }
@@ -58,7 +58,7 @@ impl Outage {
             return timeout < REQUEST_TIMEOUT;
         }
         // The store has given a reason. Only a silence that is much longer than that answer shows that it is down now.
-        error.kind == ErrorKind::Unreachable && timeout <= FIRST_TIMEOUT.max(self.took * 2)
+        error.kind == ErrorKind::Unreachable && timeout <= self.silence_left
     }
 }
 
@@ -391,7 +391,7 @@ impl WaitState {
         if error.kind == ErrorKind::Crowded || !retry_after.is_zero() {
             self.crowd = Some(Crowd { since: now, error: error.clone(), backoff: QUEUED_BACKOFF.0 });
         }
-        self.outage = Some(Outage { since: now.after(retry_after), error, took: Duration::ZERO, refusals: 0 });
+        self.outage = Some(Outage { since: now.after(retry_after), error, silence_left: FIRST_TIMEOUT, refusals: 0 });
         Step::Sleep(retry_after)
     }
 
@@ -428,17 +428,20 @@ impl WaitState {
             Step::Try(timeout) if has_timed_out(failed, took) => Some(timeout),
             _ => None,
         };
+        let silence_left = FIRST_TIMEOUT.max(took * 2);
         let mut outage = match self.outage.take() {
             // A try of a client that has waited before may have been too short for a slow store, and does not count.
-            None if self.limit.has_waited => Outage { since: now, error, took, refusals: 0 },
+            None if self.limit.has_waited => Outage { since: now, error, silence_left, refusals: 0 },
             // The first try is short, so another one follows in any case.
             None if retry_after.is_zero() => {
-                self.outage = Some(Outage { since: self.step_began, error, took, refusals: 0 });
+                self.outage = Some(Outage { since: self.step_began, error, silence_left, refusals: 0 });
                 return self.next_try(now, true);
             }
-            None => Outage { since: self.step_began, error, took, refusals: 0 },
-            Some(outage) if used_up.is_some_and(|timeout| outage.explains(&error, timeout)) => outage,
-            Some(outage) => Outage { error, took, ..outage },
+            None => Outage { since: self.step_began, error, silence_left, refusals: 0 },
+            Some(outage) if used_up.is_some_and(|timeout| outage.explains(&error, timeout)) => {
+                Outage { silence_left: outage.silence_left.saturating_sub(took), ..outage }
+            }
+            Some(outage) => Outage { error, silence_left, ..outage },
         };
         outage.refusals = if outage.error.is_temporary() { 0 } else { outage.refusals + 1 };
         let backoff = self.crowd.as_ref().map_or(backoff_after_refusals(outage.refusals), |crowd| crowd.backoff);
@@ -555,5 +558,6 @@ mod tests {
     #[test]
     fn an_old_answer_does_not_hide_that_the_store_has_fallen_silent() {
         assert_eq!(last_error(5, iter::once(10)), "silence; gave up after 5s");
+        assert_eq!(last_error(50, iter::repeat_n(5000, 2)), "silence; gave up after 50s");
     }
 }
