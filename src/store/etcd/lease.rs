@@ -170,7 +170,7 @@ impl RecordWriter<'_> {
     /// Deletes the liveness key of a waiter that leaves the queue. Returns `false` if the caller is no such waiter, or
     /// if a liveness key has changed.
     ///
-    /// Only the first [`WATCHERS`] waiters notice that deletion. If the caller is among them, it wakes the new first ones.
+    /// Only the first [`WATCHERS`] waiters notice that deletion. So the caller wakes the waiters that move up to these places.
     pub(super) fn leave_queue(
         &self,
         connection: &mut Connection,
@@ -187,12 +187,12 @@ impl RecordWriter<'_> {
         // If the key was granted to the caller meanwhile, its liveness key has a newer revision.
         let mut conditions = vec![api::revision_is(&name, liveness_key.revision)];
         let mut operations = vec![api::delete(&name)];
-        if snapshot.current.queue.iter().take(WATCHERS).any(|waiter| waiter.lease == me) {
-            for waiter in record.queue.iter().take(WATCHERS) {
-                let Some(look) = notification(&prefix, snapshot, waiter.lease, LOOK) else { continue };
-                conditions.extend(look.condition);
-                operations.push(look.operation);
-            }
+        let waiters = snapshot.current.queue.iter().map(|waiter| waiter.lease);
+        let head = waiters.filter(|waiter| snapshot.liveness.contains_key(&liveness_name(*waiter))).take(WATCHERS + 1);
+        let moving_up = head.skip_while(|waiter| *waiter != me).skip(1);
+        for look in moving_up.filter_map(|waiter| notification(&prefix, snapshot, waiter, LOOK)) {
+            conditions.extend(look.condition);
+            operations.push(look.operation);
         }
         let ended = self.swap(connection, &[], conditions, operations)?;
         Ok(matches!(ended, WriteOutcome::Written(_)))
