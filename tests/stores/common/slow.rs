@@ -141,10 +141,11 @@ fn a_signal_during_a_slow_release_keeps_the_status(store: &Store) {
 #[test(all(kubernetes, s3), calm)]
 fn slow_writes_of_waiters_stop_no_job(store: &Store) {
     let proxy = SlowProxy::before(store);
-    let job = proxy.store.hold("k");
+    // Waiters hold back their writes only near the end of the lease. A longer one would not get there during the test.
+    let job = proxy.store.holding("k", &["--ttl", "30"], "echo ready; cat");
     let waiters: Vec<_> = (0..4).map(|_| proxy.store.waiting("k", &[], "true")).collect();
     proxy.delay(Duration::from_secs(5));
-    (0..3).for_each(|_| await_renewal(store));
+    (0..6).for_each(|_| await_renewal(store));
     proxy.delay(Duration::ZERO);
     job.finish().is(0, "", "");
     for waiter in waiters {
