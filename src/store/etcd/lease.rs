@@ -7,20 +7,18 @@
 
 use std::time::Duration;
 
-use super::address::{END_SUFFIX, liveness_name};
+use super::address::{END_SUFFIX, liveness_name, range_end};
 use super::error::RequestError;
-use super::notify::notification;
 use super::snapshot::{LivenessKey, Snapshot};
 use super::transact::{RecordWriter, WriteOutcome, is_full};
 use super::wire::answer::{Done, Refusal};
 use super::wire::api::{self, Operation, Rpc};
 use super::wire::connection::Connection;
-use super::{EtcdBackend, lock};
+use super::{EtcdBackend, lock, notify};
 use crate::codes::log_info;
 use crate::model::{LevelId, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
 use crate::store::engine::Backend as _;
-use crate::store::engine::notify::{LOOK, WATCHERS};
 
 /// The shortest lease that etcd grants.
 pub(super) const MIN_TTL: Duration = Duration::from_secs(2);
@@ -80,8 +78,7 @@ impl RecordWriter<'_> {
         let name = format!("{}{}", self.backend.address.key_prefix(self.key), liveness_name(me));
         let renewal =
             vec![api::put(&name, lease.liveness_value().as_bytes(), Some(lease.id)), self.lease_end(span).put(&name)];
-        let is_unchanged = api::revision_is(&name, liveness_key.revision);
-        match self.swap(connection, lease.grant.as_slice(), vec![is_unchanged], renewal) {
+        match self.swap(connection, lease.grant.as_slice(), api::revision_is(&name, liveness_key.revision), renewal) {
             Err(failure) if is_full(&failure) => {
                 Ok(WriteOutcome::from_renewal(self.renew_in_place(connection, me, liveness_key, snapshot)?))
             }
@@ -167,10 +164,9 @@ impl RecordWriter<'_> {
         Ok(!made.is_empty())
     }
 
-    /// Deletes the liveness key of a waiter that leaves the queue. Returns `false` if the caller is no such waiter, or
-    /// if a liveness key has changed.
+    /// Deletes the liveness key of a waiter that leaves the queue. Returns `false` if the caller is no such waiter any more.
     ///
-    /// Only the first [`WATCHERS`] waiters notice that deletion. So the caller wakes the waiters that move up to these places.
+    /// Only the first waiters notice that deletion. So the caller then wakes the waiters that move up to these places.
     pub(super) fn leave_queue(
         &self,
         connection: &mut Connection,
@@ -184,18 +180,19 @@ impl RecordWriter<'_> {
         let Some(liveness_key) = snapshot.liveness.get(&liveness_name(me)) else { return Ok(false) };
         let prefix = self.backend.address.key_prefix(self.key);
         let name = format!("{prefix}{}", liveness_name(me));
-        // If the key was granted to the caller meanwhile, its liveness key has a newer revision.
-        let mut conditions = vec![api::revision_is(&name, liveness_key.revision)];
-        let mut operations = vec![api::delete(&name)];
-        let waiters = snapshot.current.queue.iter().map(|waiter| waiter.lease);
-        let head = waiters.filter(|waiter| snapshot.liveness.contains_key(&liveness_name(*waiter))).take(WATCHERS + 1);
-        let moving_up = head.skip_while(|waiter| *waiter != me).skip(1);
-        for look in moving_up.filter_map(|waiter| notification(&prefix, snapshot, waiter, LOOK)) {
-            conditions.extend(look.condition);
-            operations.push(look.operation);
+        // A grant attaches the liveness key to a new lease. A notification does not, so waiters cannot keep each other from leaving.
+        let still_waits = api::lease_is(&name, liveness_key.lease);
+        // Other waiters may leave at the same time. Only a read in the same transaction tells which ones are left.
+        let read = api::read_all(&prefix, &range_end(&prefix));
+        let leave = api::txn(still_waits, vec![read.clone(), api::delete(&name)], read);
+        let left = connection.request(&leave, self.until)?;
+        if !left.succeeded {
+            return Ok(false);
         }
-        let ended = self.swap(connection, &[], conditions, operations)?;
-        Ok(matches!(ended, WriteOutcome::Written(_)))
+        let before = left.responses.into_iter().next().ok_or(RequestError::Protocol)?;
+        let before = self.backend.parse_snapshot(self.key, before.response_range)?;
+        self.backend.notify(connection, self.key, notify::for_successors(&prefix, &before, me), self.until);
+        Ok(true)
     }
 
     /// Revokes the lease of a level that was released. Without this it would expire by itself.

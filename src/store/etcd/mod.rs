@@ -218,7 +218,7 @@ impl Backend for EtcdBackend {
             }
             let (state, events) = (self.address.key_prefix(key), self.address.events_prefix(key));
             let deletions = [&state, &events].map(|prefix| api::delete_all(prefix, &range_end(prefix)));
-            let txn = api::txn(vec![is_unchanged], deletions.into(), api::read_all(&state, &range_end(&state)));
+            let txn = api::txn(is_unchanged, deletions.into(), api::read_all(&state, &range_end(&state)));
             let txn = connection.request(&txn, until)?;
             Ok(txn.succeeded || txn.responses.iter().all(|read| read.response_range.kvs.is_empty()))
         })

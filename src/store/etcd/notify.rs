@@ -15,7 +15,7 @@ use crate::codes::log_info;
 use crate::model::{Key, LevelId, LevelState, Mode, Record};
 use crate::os::clock::BootInstant;
 use crate::store::engine::Backend as _;
-use crate::store::engine::notify::{self, ACT};
+use crate::store::engine::notify::{self, ACT, LOOK, WATCHERS};
 
 /// The longest queue that an offer contains. Waiters with terms may make the record long.
 const MAX_QUEUE: usize = 32;
@@ -24,7 +24,7 @@ const MAX_QUEUE: usize = 32;
 pub(super) struct Notification {
     pub(super) operation: Operation,
     /// The condition for it, if it is not part of the transaction that writes the record.
-    pub(super) condition: Option<Compare>,
+    condition: Option<Compare>,
 }
 
 impl EtcdBackend {
@@ -130,8 +130,16 @@ pub(super) fn notifications(
         .collect()
 }
 
+/// Returns the operations that wake the waiters which move up to the first places, once `me` has left the queue of a `snapshot`.
+pub(super) fn for_successors(prefix: &str, snapshot: &Snapshot, me: LevelId) -> Vec<Notification> {
+    let waiters = snapshot.current.queue.iter().map(|waiter| waiter.lease);
+    let head = waiters.filter(|waiter| snapshot.liveness.contains_key(&liveness_name(*waiter))).take(WATCHERS + 1);
+    let moving_up = head.skip_while(|waiter| *waiter != me).skip(1);
+    moving_up.filter_map(|waiter| notification(prefix, snapshot, waiter, LOOK)).collect()
+}
+
 /// Returns the operation that sends a `message` to a level. Returns `None` if the level has no liveness key.
-pub(super) fn notification(prefix: &str, snapshot: &Snapshot, to: LevelId, message: &str) -> Option<Notification> {
+fn notification(prefix: &str, snapshot: &Snapshot, to: LevelId, message: &str) -> Option<Notification> {
     let liveness_key = snapshot.liveness.get(&liveness_name(to))?;
     let name = format!("{prefix}{}", liveness_name(to));
     let condition = Some(api::revision_is(&name, liveness_key.revision));

@@ -344,7 +344,7 @@ impl EtcdBackend {
                 RecordWriter { backend: self, key, me: None, until, spare_lease: None, may_arrive_late: false };
             let operations = self.moves(&snapshot, &entries);
             let condition = api::revision_is(&self.address.record_name(key), snapshot.written);
-            if matches!(writer.swap(connection, &[], vec![condition], operations)?, WriteOutcome::Written(_)) {
+            if matches!(writer.swap(connection, &[], condition, operations)?, WriteOutcome::Written(_)) {
                 return Ok(true);
             }
         }

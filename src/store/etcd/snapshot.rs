@@ -243,7 +243,8 @@ impl EtcdBackend {
         Ok(snapshots.into_iter().map(set_ends).collect())
     }
 
-    fn parse_snapshot(&self, key: &Key, range: Range) -> Result<Snapshot, RequestError> {
+    /// Returns what a `range` has of a key. The record has the ends as they are stored.
+    pub(super) fn parse_snapshot(&self, key: &Key, range: Range) -> Result<Snapshot, RequestError> {
         let prefix = self.address.key_prefix(key);
         let name = |kv: &Kv| kv.key().strip_prefix(&prefix).unwrap_or_default().to_owned();
         let (records, others): (Vec<_>, Vec<_>) =

@@ -284,7 +284,7 @@ impl RecordWriter<'_> {
         others.extend(cleanup(&prefix, snapshot, record));
         let rest = others.split_off(others.len().min(MAX_OPERATIONS - success.len()));
         success.extend(others.into_iter().map(|notification| notification.operation));
-        let written = self.swap(connection, &grants, vec![api::revision_is(&name, snapshot.written)], success)?;
+        let written = self.swap(connection, &grants, api::revision_is(&name, snapshot.written), success)?;
         if let WriteOutcome::Written(revision) = written {
             self.backend.notify(connection, self.key, rest, self.until);
             self.confirm(revision, until);
@@ -297,14 +297,14 @@ impl RecordWriter<'_> {
         Ok(written)
     }
 
-    /// Creates leases, and applies `success` if all of `compare` are true.
+    /// Creates leases, and applies `success` if `compare` is true.
     ///
     /// All requests are sent at once, the grants first.
     pub(super) fn swap(
         &self,
         connection: &mut Connection,
         grants: &[Rpc<Done>],
-        compare: Vec<Compare>,
+        compare: Compare,
         success: Vec<Operation>,
     ) -> Result<WriteOutcome, RequestError> {
         let read_at = BootInstant::now();

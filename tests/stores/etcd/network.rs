@@ -119,29 +119,42 @@ fn a_client_leaves_the_queue_although_the_server_is_slow_when_its_time_is_up() {
     });
 }
 
-/// Such waiters only delete their liveness keys. The third waiter has watched only its own key so far.
 #[test(all(etcd), calm)]
 fn waiters_that_lose_each_swap_when_they_leave_wake_the_next_waiter() {
+    assert_next_waiter_is_woken(2, 1);
+}
+
+#[test(all(etcd), calm)]
+fn waiters_that_leave_together_do_not_keep_each_other_in_the_queue() {
+    assert_next_waiter_is_woken(6, 6);
+}
+
+/// Lets the first `count` waiters leave, so many `at_once`, while another client rewrites the record.
+///
+/// Such waiters only delete their liveness keys. The waiter behind them has watched only its own key so far.
+fn assert_next_waiter_is_woken(count: usize, at_once: usize) {
     on_both(|program| {
         let near = Store::on_etcd(program);
         let (proxy, far) = behind(&near);
         let holder = near.hold("k");
-        let mut leaving = [(); 2].map(|()| far.waiting("k", &BOUNDED, "true"));
-        let third = near.waiting("k", &BOUNDED, "echo in");
+        let mut leaving: Vec<_> = (0..count).map(|_| far.waiting("k", &BOUNDED, "true")).collect();
+        let next = near.waiting("k", &BOUNDED, "echo in");
         proxy.delay(Duration::from_millis(40));
         let record = near.etcd().record("k");
         let entries = || all_under(near.etcd().host(), record.trim_end_matches("record"));
         let text = entries().into_iter().find(|entry| entry.path == record).expect("a record").value;
-        for waiter in &mut leaving {
-            waiter.signal(SIGTERM);
-            while !waiter.has_ended() {
+        for group in leaving.chunks_mut(at_once) {
+            for waiter in &*group {
+                waiter.signal(SIGTERM);
+            }
+            while !group.iter_mut().all(Running::has_ended) {
                 near.etcd().put("k", &text);
             }
         }
-        assert_eq!(near.queue("k"), [third.pid().as_raw()]);
-        assert!(entries().iter().any(|entry| entry.value == "look"), "the third waiter sleeps on");
+        assert_eq!(near.queue("k"), [next.pid().as_raw()]);
+        assert!(entries().iter().any(|entry| entry.value == "look"), "the next waiter sleeps on");
         holder.finish().is(0, "", "");
-        third.finish().is(0, "in\n", "");
+        next.finish().is(0, "in\n", "");
     });
 }
 

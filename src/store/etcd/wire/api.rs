@@ -123,16 +123,32 @@ pub(in crate::store) struct Compare {
     #[prost(string, tag = 3)]
     #[serde(with = "bytes")]
     key: String,
-    /// A member of a `oneof`, so 0 is sent, too.
-    #[prost(int64, required, tag = 6)]
+    #[prost(oneof = "Expected", tags = "6, 8")]
+    #[serde(flatten)]
+    expected: Option<Expected>,
+}
+
+#[derive(Clone, Oneof, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Expected {
+    #[prost(int64, tag = 6)]
     #[serde(with = "number")]
-    mod_revision: i64,
+    ModRevision(i64),
+    #[prost(int64, tag = 8)]
+    #[serde(with = "number")]
+    Lease(i64),
 }
 
 /// Returns the condition that a key was last written at `revision`, or that it does not exist if that is 0.
 pub(in crate::store) fn revision_is(key: &str, revision: i64) -> Compare {
     const MOD: i32 = 2;
-    Compare { target: MOD, key: key.into(), mod_revision: revision }
+    Compare { target: MOD, key: key.into(), expected: Some(Expected::ModRevision(revision)) }
+}
+
+/// Returns the condition that a key is attached to this lease.
+pub(in crate::store) fn lease_is(key: &str, lease: i64) -> Compare {
+    const LEASE: i32 = 4;
+    Compare { target: LEASE, key: key.into(), expected: Some(Expected::Lease(lease)) }
 }
 
 /// An operation in a transaction.
@@ -209,9 +225,9 @@ struct TxnRequest {
     failure: Vec<Operation>,
 }
 
-/// Returns a transaction that applies all operations in `success` if all of `compare` are true, and `failure` if not.
-pub(in crate::store) fn txn(compare: Vec<Compare>, success: Vec<Operation>, failure: Operation) -> Rpc<Txn> {
-    request(TXN, TxnRequest { compare, success, failure: vec![failure] })
+/// Returns a transaction that applies all operations in `success` if `compare` is true, and `failure` if not.
+pub(in crate::store) fn txn(compare: Compare, success: Vec<Operation>, failure: Operation) -> Rpc<Txn> {
+    request(TXN, TxnRequest { compare: vec![compare], success, failure: vec![failure] })
 }
 
 /// Returns a transaction that applies one operation, either always or if `compare` is true.
