@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use super::address::{END_SUFFIX, liveness_name, range_end};
 use super::error::RequestError;
+use super::notify::{self, Notification};
 use super::snapshot::{LivenessKey, Snapshot};
 use super::transact::{RecordWriter, WriteOutcome, is_full};
 use super::wire::answer::{Done, Refusal};
 use super::wire::api::{self, Operation, Rpc};
 use super::wire::connection::Connection;
-use super::{EtcdBackend, lock, notify};
+use super::{EtcdBackend, lock};
 use crate::codes::log_info;
 use crate::model::{LevelId, LevelState, Record, Timestamp};
 use crate::os::clock::BootInstant;
@@ -164,7 +165,7 @@ impl RecordWriter<'_> {
         Ok(!made.is_empty())
     }
 
-    /// Deletes the liveness key of a waiter that leaves the queue. Returns `false` if the caller is no such waiter any more.
+    /// Ends the liveness key and the lease of a waiter that leaves. Returns `false` if the caller is no such waiter any more.
     ///
     /// Only the first waiters notice that deletion. So the caller then wakes the waiters that move up to these places.
     pub(super) fn leave_queue(
@@ -191,17 +192,24 @@ impl RecordWriter<'_> {
         }
         let before = left.responses.into_iter().next().ok_or(RequestError::Protocol)?;
         let before = self.backend.parse_snapshot(self.key, before.response_range)?;
-        self.backend.notify(connection, self.key, notify::for_successors(&prefix, &before, me), self.until);
+        let looks = notify::for_successors(&prefix, &before, me).into_iter().map(Notification::into_request);
+        // Until the lease is revoked, a late offer can create the liveness key again. So that request waits for no other one.
+        let revoke = self.take_ended_lease(snapshot, record).map(api::revoke);
+        self.backend.notify(connection, self.key, revoke.into_iter().chain(looks), self.until);
         Ok(true)
+    }
+
+    /// Returns the lease of the caller's level, if the level is gone from `record`.
+    fn take_ended_lease(&self, snapshot: &Snapshot, record: &Record) -> Option<i64> {
+        let me = self.me.filter(|me| record.standing(*me) == LevelState::Gone)?;
+        let attached = snapshot.liveness.get(&liveness_name(me)).map(|liveness_key| liveness_key.lease);
+        // A waiter that gives up may still be in the overflow queue.
+        self.backend.take_own_entry(me).or(attached)
     }
 
     /// Revokes the lease of a level that was released. Without this it would expire by itself.
     pub(super) fn revoke_lease(&self, connection: &mut Connection, snapshot: &Snapshot, record: &Record) {
-        let gone = self.me.filter(|me| record.standing(*me) == LevelState::Gone);
-        let attached =
-            gone.and_then(|me| snapshot.liveness.get(&liveness_name(me))).map(|liveness_key| liveness_key.lease);
-        // A waiter that gives up may still be in the overflow queue.
-        if let Some(lease) = gone.and_then(|me| self.backend.take_own_entry(me)).or(attached)
+        if let Some(lease) = self.take_ended_lease(snapshot, record)
             && let Err(failure) = end_lease(connection, lease, self.until)
         {
             log_info!(

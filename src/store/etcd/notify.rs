@@ -8,8 +8,8 @@ use super::EtcdBackend;
 use super::address::{END_SUFFIX, liveness_name, range_end};
 use super::error::RequestError;
 use super::snapshot::{LivenessKey, Snapshot, liveness_names, without_events};
-use super::wire::answer::{Event, Header};
-use super::wire::api::{self, Compare, Operation};
+use super::wire::answer::{Done, Event, Header};
+use super::wire::api::{self, Compare, Operation, Rpc};
 use super::wire::connection::Connection;
 use crate::codes::log_info;
 use crate::model::{Key, LevelId, LevelState, Mode, Record};
@@ -25,6 +25,13 @@ pub(super) struct Notification {
     pub(super) operation: Operation,
     /// The condition for it, if it is not part of the transaction that writes the record.
     condition: Option<Compare>,
+}
+
+impl Notification {
+    /// Returns the request that sends it outside of the transaction that writes the record.
+    pub(super) fn into_request(self) -> Rpc<Done> {
+        api::conditional(self.condition, self.operation).without_answer()
+    }
 }
 
 impl EtcdBackend {
@@ -51,12 +58,15 @@ impl EtcdBackend {
         Ok(())
     }
 
-    /// Sends the notifications that had no room in the transaction. A waiter that misses one notices the change later.
-    pub(super) fn notify(&self, connection: &mut Connection, key: &Key, rest: Vec<Notification>, until: BootInstant) {
-        let requests: Vec<_> = rest
-            .into_iter()
-            .map(|notification| api::conditional(notification.condition, notification.operation))
-            .collect();
+    /// Sends the requests that follow a change in one go. A waiter that misses its notification notices the change later.
+    pub(super) fn notify(
+        &self,
+        connection: &mut Connection,
+        key: &Key,
+        requests: impl Iterator<Item = Rpc<Done>>,
+        until: BootInstant,
+    ) {
+        let requests: Vec<_> = requests.collect();
         let sent = if requests.is_empty() { Ok(()) } else { connection.request_all(&requests, until).map(drop) };
         if let Err(failure) = sent {
             log_info!(NotNotified, "'{key}' was changed, but not all clients were notified: {}", self.error(failure));

@@ -184,7 +184,6 @@ impl Swaps<'_> {
         };
         // A waiter without a liveness key is not in the queue, whatever the record says. To delete that key takes no swap.
         if !self.is_cached && writer.leave_queue(connection, snapshot, &record)? {
-            writer.revoke_lease(connection, snapshot, &record);
             return Ok(Transacted::Done(answer));
         }
         // Without such a read, the write failed because its lease has ended.
@@ -286,7 +285,7 @@ impl RecordWriter<'_> {
         success.extend(others.into_iter().map(|notification| notification.operation));
         let written = self.swap(connection, &grants, api::revision_is(&name, snapshot.written), success)?;
         if let WriteOutcome::Written(revision) = written {
-            self.backend.notify(connection, self.key, rest, self.until);
+            self.backend.notify(connection, self.key, rest.into_iter().map(Notification::into_request), self.until);
             self.confirm(revision, until);
             // The snapshot lacks the liveness key of a minimum hold, so it is not cached then.
             let is_simple = |me: &LevelId| hold_of(*me, record).is_none_or(|hold| hold.hold_until.is_none());

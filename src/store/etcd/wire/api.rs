@@ -67,6 +67,13 @@ pub(in crate::store) struct Rpc<A> {
     answer: PhantomData<A>,
 }
 
+impl<A> Rpc<A> {
+    /// Returns the same request for a caller that only needs to know whether it has failed.
+    pub(in crate::store) fn without_answer(self) -> Rpc<Done> {
+        Rpc { call: self.call, answer: PhantomData }
+    }
+}
+
 fn request<A>(method: Method, body: impl Body + 'static) -> Rpc<A> {
     Rpc { call: Call { method, body: Box::new(body) }, answer: PhantomData }
 }
