@@ -273,7 +273,7 @@ pub(crate) struct Overdue {
     /// The names of the jobs; '*' stands for any text [default: all]
     #[arg(value_name = "PATTERN")]
     pub(crate) keys: Vec<OsString>,
-    /// Give a job DUR after its scheduled time to succeed [default: 1h]
+    /// Give a job DUR after its scheduled time to succeed [default: its own, or 1h]
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) grace: Option<String>,
     /// Print JSON
@@ -369,7 +369,7 @@ pub(crate) struct History {
     /// List the last 35 days with their numbers of runs and their longest run
     #[arg(long, conflicts_with = "timeline")]
     pub(crate) daily: bool,
-    /// Give a job DUR after its scheduled time to succeed [default: 1h]
+    /// Give a job DUR after its scheduled time to succeed [default: its own, or 1h]
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) grace: Option<String>,
 }
@@ -380,7 +380,7 @@ pub(crate) struct Metrics {
     /// Only locks whose names begin with PREFIX
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<String>,
-    /// Give a job DUR after its scheduled time to succeed [default: 1h]
+    /// Give a job DUR after its scheduled time to succeed [default: its own, or 1h]
     #[arg(long, value_name = "DUR", allow_hyphen_values = true)]
     pub(crate) grace: Option<String>,
 }

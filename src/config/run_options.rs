@@ -213,6 +213,11 @@ pub(crate) fn info(program: Option<String>, note: Option<String>) -> OwnerInfo {
     OwnerInfo { host, pid: std::process::id(), user, program, note, ..OwnerInfo::default() }
 }
 
+/// Returns the working directory of this process, or `None` if that has been deleted.
+pub(crate) fn directory() -> Option<String> {
+    Some(std::env::current_dir().ok()?.to_string_lossy().into_owned())
+}
+
 // Finds the name of a user, for display.
 
 /// Returns the name of a user, or `None` if the user has none.

@@ -390,6 +390,7 @@ mod tests {
                 by_hand_at: None,
                 earlier: None,
                 limits,
+                crontab: None,
                 unknown,
             };
             calendar(own[0], own[1]).equals(&stored)

@@ -3,6 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Calendar, JobState};
 use crate::model::{HostTime, Limits, Mark, MarkName, OwnerInfo, Record, Timestamp};
 
@@ -41,6 +43,19 @@ pub(crate) struct Line {
     /// The checksum of the programs in the command.
     pub(crate) programs: Option<u16>,
     pub(crate) emptied_file: Option<EmptiedFile>,
+    pub(crate) source: Source,
+}
+
+/// Where a line comes from.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Source {
+    /// It is a `dlock run`.
+    #[default]
+    Run,
+    /// A loop has it in its crontab. The schedule keeps the directory of that loop, and the `--grace` of the line.
+    Loop { directory: Option<String>, grace: Option<Duration> },
+    /// A user runs a job of a crontab with `--run`.
+    ByHand,
 }
 
 /// What a run does about a busy key.
@@ -118,7 +133,7 @@ impl Line {
 }
 
 impl<'a> Check<'a> {
-    pub(super) const fn job(self) -> JobState<'a> {
+    pub(super) fn job(self) -> JobState<'a> {
         JobState::of(self.record, self.clocks.store)
     }
 

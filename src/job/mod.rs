@@ -36,7 +36,7 @@ mod warnings;
 pub(crate) use self::agenda::Agenda;
 pub(crate) use self::alarm::{Alarm, AlarmRule, MARGIN, Message, Reason, Sent, Sequel};
 pub(crate) use self::calendar::{Calendar, Zone};
-pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Stage, Timetable};
+pub(crate) use self::check::{Check, Clocks, EmptiedFile, Line, Memory, OnBusy, Rule, Source, Stage, Timetable};
 pub(crate) use self::decision::{Cause, Decision, Late, Problem, Replacement, Start, Verdict, Warning, Writes};
 pub(crate) use self::expression::{Expression, is_jenkins_hash};
 pub(crate) use self::finding::Finding;

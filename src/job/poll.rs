@@ -176,7 +176,7 @@ impl Poller {
             record.note_job(&now, dismissal);
         }
 
-        let job = JobState::of(record, now).with_grace(rule.map_or(GRACE, |rule| rule.grace));
+        let job = JobState::of(record, now).with_grace(rule.map(|rule| rule.grace));
         let has_pause = polled.has_paused_key || record.pauses().next().is_some();
         let is_paused = has_pause && !line.info.terms.ignore_pause;
         if is_paused || self.deadline.is_none_or(|deadline| deadline < now) || now < self.watched_since {

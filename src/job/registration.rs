@@ -5,8 +5,13 @@
 
 use super::backlog::{Backlog, missed_under};
 use super::change::Coverage;
-use super::{Calendar, Check, JobState, OnBusy, Sent, Stage, Timetable};
-use crate::model::{EarlierSchedule, FirstTime, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp};
+use super::{Calendar, Check, JobState, OnBusy, Sent, Source, Stage, Timetable};
+use crate::model::{
+    CrontabTerms, EarlierSchedule, FirstTime, HostDirectory, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp,
+};
+
+/// How many different directories of loops a schedule keeps.
+const MAX_DIRECTORIES: usize = 16;
 
 /// A line beside the record of its job.
 #[derive(Clone, Copy)]
@@ -68,6 +73,7 @@ impl<'a> Registration<'a> {
         let Some(stored) = self.job.schedule() else { return true };
         self.is_change
             || stored.limits != schedule.limits
+            || stored.crontab != schedule.crontab
             || stored.is_by_hand() != schedule.is_by_hand()
             || self.job.is_far_ahead(stored.at)
             || self.job.backlog() != Some(Backlog::of_new(schedule))
@@ -176,6 +182,7 @@ impl<'a> Registration<'a> {
             by_hand_at: is_by_hand.then_some(job.now),
             earlier: self.earlier(due, claim.first.min(claim.present).min(job.now)),
             limits: *limits,
+            crontab: self.crontab_terms(),
             unknown: job.schedule().map_or_default(|stored| stored.unknown.clone()),
         };
         match job.schedule() {
@@ -184,6 +191,25 @@ impl<'a> Registration<'a> {
             }
             _ => schedule,
         }
+    }
+
+    /// Returns the stored terms of the loops, with those of the line if a loop has it.
+    fn crontab_terms(self) -> Option<Box<CrontabTerms>> {
+        let stored = self.job.schedule().and_then(|stored| stored.crontab.clone());
+        let Source::Loop { directory, grace } = &self.check.line.source else { return stored };
+        let mut terms = stored.unwrap_or_default();
+        terms.zone = self.timetable.calendar.zone().into();
+        terms.grace_ms = grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
+        // Hosts with the same directory share an entry, so that they do not store the schedule by turns.
+        if let Some(path) = directory
+            && terms.directories.iter().all(|known| known.path != *path)
+        {
+            let host = &self.check.line.info.host;
+            terms.directories.retain(|known| known.host != *host);
+            terms.directories.push(HostDirectory { host: host.clone(), path: path.clone() });
+            terms.directories.drain(..terms.directories.len().saturating_sub(MAX_DIRECTORIES));
+        }
+        Some(terms)
     }
 
     /// Returns the schedule that the job had `until` the change.

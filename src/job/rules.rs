@@ -7,8 +7,8 @@ use super::change::{Coverage, covers};
 use super::registration::Registration;
 use super::turn::Turn;
 use super::{
-    Calendar, Cause, Check, Decision, JobState, Late, Memory, OnBusy, Replacement, Rule, Stage, Start, Timetable,
-    Verdict, Writes, missed, warnings,
+    Calendar, Cause, Check, Decision, JobState, Late, Memory, OnBusy, Replacement, Rule, Source, Stage, Start,
+    Timetable, Verdict, Writes, missed, warnings,
 };
 use crate::model::{
     EarlierSchedule, Event, EventKind, Fence, Holder, HostTime, Key, MAX_AHEAD, MarkName, Occurrence, Record,
@@ -150,7 +150,8 @@ fn moved_failure(check: Check, calendar: &Calendar, coverage: Coverage, latest: 
 
 /// Returns whether this is a run by hand, which must not replace what the crontabs have stored.
 fn spares_stored_schedule(check: Check, calendar: &Calendar, verdict: &Verdict) -> bool {
-    let Some(stored) = check.job().schedule() else { return false };
+    // No loop may ever get the job that a user has tried, and its schedule would make it overdue.
+    let Some(stored) = check.job().schedule() else { return check.line.source == Source::ByHand };
     // A user tries the line of the crontab in a shell with another zone, and adds `--catch-up` next.
     let is_pasted =
         check.line.is_watched && stored.expression == calendar.expression() && stored.zone != calendar.zone();

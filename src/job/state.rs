@@ -43,13 +43,15 @@ pub(crate) enum Attempt<'a> {
 }
 
 impl<'a> JobState<'a> {
-    /// Returns the state at the store's time `now`.
-    pub(crate) const fn of(record: &'a Record, now: Timestamp) -> Self {
-        Self { record, now, grace: GRACE }
+    /// Returns the state at the store's time `now`, with the grace that the job has in its crontab.
+    pub(crate) fn of(record: &'a Record, now: Timestamp) -> Self {
+        let stored = record.schedule.as_ref().and_then(|schedule| schedule.crontab.as_ref()?.grace_ms);
+        Self { record, now, grace: stored.map_or(GRACE, Duration::from_millis) }
     }
 
-    pub(crate) const fn with_grace(self, grace: Duration) -> Self {
-        Self { grace, ..self }
+    /// Returns the state with another grace, if one is given.
+    pub(crate) fn with_grace(self, grace: impl Into<Option<Duration>>) -> Self {
+        Self { grace: grace.into().unwrap_or(self.grace), ..self }
     }
 
     pub(crate) fn schedule(self) -> Option<&'a Schedule> {

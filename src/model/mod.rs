@@ -64,5 +64,7 @@ pub use self::request::{
     Renewed, Unlocked, WaitMode,
 };
 pub use self::schedule::Schedule;
-pub(crate) use self::schedule::{EarlierSchedule, FirstTime, Limits, MAX_AHEAD, Neighbours, Occurrence};
+pub(crate) use self::schedule::{
+    CrontabTerms, EarlierSchedule, FirstTime, HostDirectory, Limits, MAX_AHEAD, Neighbours, Occurrence,
+};
 pub(crate) use self::tally::{Counts, Failure, Period, Periods, Tally, Unit};

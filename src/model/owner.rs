@@ -110,6 +110,11 @@ impl OwnerInfo {
         }
     }
 
+    /// Returns the key of the job, if this is the request of a scheduled run for `key`.
+    pub(crate) fn job<'a>(&'a self, key: &'a Key) -> Option<&'a Key> {
+        if self.is_scheduled { Some(key) } else { self.job_of.as_ref() }
+    }
+
     /// Returns a copy for the past of a key. The identity of a process matters only as long as it runs.
     pub(super) fn without_process(&self) -> Self {
         Self { process: None, ..self.clone() }
@@ -173,6 +178,9 @@ pub struct Terms {
     /// Whether the request goes first in the queue, and asks the holders to stop. It has `first`, too, for older versions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replace: bool,
+    /// Whether it replaces only the holders and the waiters of its own job; see [`OwnerInfo::job`].
+    #[serde(rename = "own_job", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replaces_own_job: bool,
     /// The time from which holders are not replaced; see [`Record::is_for_time_before`](super::Record::is_for_time_before).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) spares_since: Option<Timestamp>,

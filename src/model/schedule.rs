@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Timestamp;
-use super::fields::Unknown;
+use super::fields::{Unknown, or_missing};
 
 /// How far a scheduled time may be ahead of the store's clock. A later one comes from a wrong clock.
 pub(crate) const MAX_AHEAD: Duration = Duration::from_mins(5);
@@ -36,8 +36,33 @@ pub struct Schedule {
     pub(crate) earlier: Option<Box<EarlierSchedule>>,
     #[serde(flatten)]
     pub(crate) limits: Limits,
+    /// What the loops of `dlock cron` say about the job. Other runs keep it as it is.
+    #[serde(default, deserialize_with = "or_missing", skip_serializing_if = "Option::is_none")]
+    pub(crate) crontab: Option<Box<CrontabTerms>>,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
+}
+
+/// How the loops of `dlock cron` run a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CrontabTerms {
+    /// The directories of the loops, each with a host that has it, oldest first.
+    pub(crate) directories: Vec<HostDirectory>,
+    /// The `--grace` of the job in milliseconds, if it has that option.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) grace_ms: Option<u64>,
+    /// The name of the zone that the loops use. A line outside of their crontab may have stored another one in the schedule.
+    pub(crate) zone: String,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+/// The working directory of the loop on a host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HostDirectory {
+    pub(crate) host: String,
+    pub(crate) path: String,
 }
 
 /// The first time that counts for a schedule.

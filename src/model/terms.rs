@@ -234,6 +234,7 @@ impl Record {
             asked_at.is_none_or(|own| holder.asked_at <= own)
                 && request.terms().spares_since.is_none_or(|since| self.is_for_time_before(holder, since))
                 && may_stop(request, holder)
+                && self.is_within_reach(request, &holder.info)
         };
         let older = self.holders.iter().filter(|holder| holder.pause.is_none() && !holder.revoked).filter(is_older);
         for lease in older.map(|holder| holder.lease).collect::<Vec<_>>() {
@@ -259,8 +260,14 @@ impl Record {
         }
         match (request.info.build(), waiter.info.build()) {
             (Some(own), Some(other)) => own == other,
-            _ => true,
+            _ => self.is_within_reach(request, &waiter.info),
         }
+    }
+
+    /// Returns whether a request may replace the `other` one, as far as their jobs matter.
+    fn is_within_reach(&self, request: &AcquireRequest, other: &OwnerInfo) -> bool {
+        let own = request.info.job(&self.key);
+        !request.terms().replaces_own_job || own.is_some() && own == other.job(&self.key)
     }
 }
 

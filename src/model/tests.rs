@@ -152,6 +152,7 @@ fn schedule() -> Schedule {
         by_hand_at: Some(at(1)),
         earlier: Some(Box::new(earlier)),
         limits: Limits { attempts: Some(3), start_within_ms: Some(60_000) },
+        crontab: None,
         unknown: serde_json::Map::new(),
     }
 }

@@ -17,8 +17,8 @@ use crate::config::{RequestOptions, RunOptions};
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::{self, Lease, REQUEST_TIMEOUT, host_time};
 use crate::job::{
-    Cause, Check, Clocks, EmptiedFile, Finding, JobState, Line, Memory, OnBusy, Replacement, Rule, Stage, Start,
-    Verdict, Writes, programs,
+    Cause, Check, Clocks, EmptiedFile, Finding, JobState, Line, Memory, OnBusy, Replacement, Rule, Source, Stage,
+    Start, Verdict, Writes, programs,
 };
 use crate::model::{CommandExit, HostTime, JobNote, Key, Mark, Occurrence, Record, SkipReason, Starts, Timestamp};
 use crate::store::{Cx, Edit, Inspected, Store, StoreError};
@@ -28,7 +28,7 @@ use crate::view::json::millis;
 const TAKE_BACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The options of a run that matter for its job, besides the rule.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct JobOptions {
     /// The option that makes the run a job.
     pub(super) name: &'static str,
@@ -37,6 +37,7 @@ pub(super) struct JobOptions {
     pub(super) emptied_file: Option<EmptiedFile>,
     pub(super) done_code: Option<u8>,
     pub(super) retry_after: Option<Duration>,
+    pub(super) source: Source,
 }
 
 /// The job of a run, and what the last check has found.
@@ -71,7 +72,7 @@ enum Checked {
 
 impl Job {
     pub(super) fn new(rule: Rule, plan: &RunOptions, options: JobOptions) -> Self {
-        let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, retry_after, .. } = options;
+        let JobOptions { is_catch_up, is_dry_run, emptied_file, done_code, retry_after, source, .. } = options;
         let on_busy = match plan.request.limits.wait {
             Some(Duration::ZERO) => OnBusy::GiveUp,
             _ if plan.request.requester.terms.replace => OnBusy::Replace,
@@ -90,6 +91,7 @@ impl Job {
             retry_after,
             programs: programs::checksum(&plan.program.name, &plan.program.args),
             emptied_file,
+            source,
         };
         let key = plan.request.key.clone();
         Self {

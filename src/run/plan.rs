@@ -15,8 +15,8 @@ use crate::config::{self, CatchUp, EnclosingLeases, RunOptions};
 use crate::connect::retry;
 use crate::exit::ExitError;
 use crate::job::programs::{checksum_with_paths, is_placeholder};
-use crate::job::{Finding, Rule};
-use crate::model::{Key, LeaseId, Record, Schedule};
+use crate::job::{Finding, Rule, Source};
+use crate::model::{HostDirectory, Key, LeaseId, Record, Schedule};
 use crate::store::{Cx, Store};
 
 /// What a run is going to do.
@@ -48,7 +48,7 @@ pub(crate) struct Plan {
 impl Plan {
     /// Resolves the arguments of `dlock run`.
     pub(crate) fn read(args: args::Run, global: &args::Global, report: &mut RunReport) -> Result<Self, ExitError> {
-        Self::resolve(args, Some(global), Settings::from_args(global)?, report)
+        Self::resolve(args, Some(global), Source::Run, Settings::from_args(global)?, report)
     }
 
     /// Resolves the arguments for a job of a crontab, whose lints `dlock cron` has reported.
@@ -58,12 +58,15 @@ impl Plan {
         args: args::Run,
         settings: Settings,
         variables: Environment,
+        source: Source,
         look: Option<Finding>,
         report: &mut RunReport,
     ) -> Result<Self, ExitError> {
         let paths = args.command.last().and_then(|script| checksum_with_paths(&script.to_string_lossy()));
-        let mut plan = Self::resolve(args, None, settings, report)?;
-        plan.options.request.requester.paths = paths;
+        let mut plan = Self::resolve(args, None, source, settings, report)?;
+        let requester = &mut plan.options.request.requester;
+        requester.paths = paths;
+        requester.terms.replaces_own_job = requester.terms.replace;
         plan.catch_up.iter_mut().for_each(|catch_up| catch_up.may_differ = true);
         if let Some(job) = &mut plan.job {
             job.line.emptied_file = None;
@@ -82,6 +85,7 @@ impl Plan {
     fn resolve(
         args: args::Run,
         global: Option<&args::Global>,
+        source: Source,
         settings: Settings,
         report: &mut RunReport,
     ) -> Result<Self, ExitError> {
@@ -99,6 +103,7 @@ impl Plan {
             emptied_file: if args.dry_run { None } else { job::find_emptied_file() },
             done_code: args.done_exit_code,
             retry_after,
+            source,
         });
         let pool = KeyPool::read(&args)?;
         for key in [&args.key].into_iter().chain(&args.also).chain(&args.or) {
@@ -115,7 +120,7 @@ impl Plan {
             replace::demand(&mut options.request)?;
         }
         report.set_plan(&options);
-        let job = rule.zip(job_options).map(|(rule, job_options)| Job::new(rule, &options, job_options));
+        let job = rule.zip(job_options.clone()).map(|(rule, job_options)| Job::new(rule, &options, job_options));
         Ok(Self { job, catch_up, job_options, pool, lints, may_outlive: true, ..Self::plain(options, settings)? })
     }
 
@@ -140,8 +145,11 @@ impl Plan {
 
     /// Gives a run with `--catch-up` its job, by the record of its key.
     pub(super) fn find_job(&mut self, record: Option<&Record>) -> Result<(), ExitError> {
-        if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options) {
+        if let Some((catch_up, job_options)) = self.catch_up.take().zip(self.job_options.clone()) {
             let stored = record.and_then(|record| record.schedule.as_deref());
+            if job_options.source == Source::ByHand {
+                check_directory(&self.options.request.key, stored)?;
+            }
             let timetable = catch_up.timetable(&self.options.request.key, stored, &self.settings)?;
             let is_unknown = stored.is_none_or(Schedule::is_by_hand) && !self.has_store_of_crontab;
             if is_unknown && !is_placeholder(&self.options.request.requester) {
@@ -154,7 +162,7 @@ impl Plan {
 
     /// Returns the option that makes the run a job, if it is one.
     pub(super) fn job_option(&self) -> Option<&'static str> {
-        self.job_options.map(|options| options.name)
+        self.job_options.as_ref().map(|options| options.name)
     }
 
     /// Returns whether an enclosing run holds the key.
@@ -210,4 +218,22 @@ impl Plan {
             "'{option}' has no effect inside another run of '{key}'; use it for the outer run"
         )))
     }
+}
+
+/// Fails if the loops start a job in other directories than that of this process. Its relative paths would name other files.
+///
+/// dlock does not enter such a directory, because each user of the store can change that text.
+fn check_directory(key: &Key, stored: Option<&Schedule>) -> Result<(), ExitError> {
+    let Some(terms) = stored.and_then(|stored| stored.crontab.as_deref()) else { return Ok(()) };
+    let here = config::directory();
+    if terms.directories.iter().any(|known| Some(&known.path) == here.as_ref()) {
+        return Ok(());
+    }
+    let own_host = config::info(None, None).host;
+    let Some(HostDirectory { host, path }) = terms.directories.iter().max_by_key(|known| known.host == own_host) else {
+        return Ok(());
+    };
+    Err(ExitError::usage(format!(
+        "dlock cron on {host} starts '{key}' in the directory '{path}'; change to that directory, and run it there"
+    )))
 }

@@ -14,6 +14,7 @@ use crate::cli::parser::{self, JobParser};
 use crate::codes::{MessageCode, log_warn};
 use crate::config;
 use crate::exit::{ExitError, ExitStatus};
+use crate::job::Source;
 use crate::model::SkipReason;
 use crate::output::{self, Level, tell};
 use crate::run;
@@ -41,7 +42,7 @@ pub(crate) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
 
     let report_file = args.report.clone();
     run::with_report(report_file.as_deref(), job.key.as_str().as_ref(), |report| {
-        let mut plan = Order::new(&jobs, job).plan(args, settings, report)?;
+        let mut plan = Order { source: Source::ByHand, ..Order::new(&jobs, job) }.plan(args, settings, report)?;
         plan.repeats = again;
         if job.overlaps() {
             let message = format!("'{}' runs on without its key", job.key);

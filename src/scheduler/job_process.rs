@@ -30,7 +30,7 @@ use crate::config;
 use crate::config::settings::Settings;
 use crate::exit::{ExitError, ExitStatus};
 use crate::holder::host_time;
-use crate::job::Finding;
+use crate::job::{Finding, Source};
 use crate::model::Fence;
 use crate::os::clock::BootInstant;
 use crate::os::{channel, forced_exit};
@@ -54,6 +54,7 @@ pub(super) struct Order {
     pub(super) zone: Option<String>,
     /// The variables of the crontab. They must not change what dlock itself does.
     pub(super) variables: Vec<(String, OsString)>,
+    pub(super) source: Source,
     /// The finding for which the loop has started the run.
     pub(super) look: Option<Finding>,
     pub(super) overlaps: bool,
@@ -111,6 +112,7 @@ impl Order {
             store,
             zone: job.zone.clone(),
             variables,
+            source: job.line.source.clone(),
             look: None,
             overlaps: job.overlaps(),
             has_prefix: false,
@@ -129,7 +131,8 @@ impl Order {
         check_store(&self.store, &settings.store.value.identity())?;
         settings.time_zone = self.zone.as_deref().and_then(config::zone_of_crontab);
         let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
-        Plan::of_crontab(args, settings, variables.chain([(MARKER.into(), None)]).collect(), self.look, report)
+        let variables = variables.chain([(MARKER.into(), None)]).collect();
+        Plan::of_crontab(args, settings, variables, self.source, self.look, report)
     }
 }
 

@@ -410,6 +410,5 @@ fn are_waiting(store: &dyn Store, job: &Job, jobs: &Jobs) -> Result<bool, StoreE
 }
 
 fn is_of_crontab(run: &RefusedRun, refused_at: &Key, jobs: &Jobs) -> bool {
-    let key = if run.info.is_scheduled { Some(refused_at) } else { run.info.job_of.as_ref() };
-    jobs.all.iter().any(|job| Some(&job.key) == key)
+    jobs.all.iter().any(|job| Some(&job.key) == run.info.job(refused_at))
 }

@@ -21,7 +21,7 @@ use crate::config::{self, CRON_TZ, Overrides, RunOptions};
 use crate::crontab::{self, Crontab, Entry, Remark, Variable, spread};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::late_success_wait;
-use crate::job::{AlarmRule, Line, MARGIN, OnBusy, Rule, programs};
+use crate::job::{AlarmRule, GRACE, Line, MARGIN, OnBusy, Rule, Source, programs};
 use crate::model::Key;
 use crate::output::{self, Level};
 use crate::view::job_state;
@@ -50,6 +50,7 @@ struct Reader<'a> {
     settings: Settings,
     parser: JobParser,
     host: String,
+    directory: Option<String>,
     variables: BTreeMap<&'a str, &'a OsStr>,
     size_of_variables: usize,
     /// The options of the last `DLOCK_OPTIONS`.
@@ -155,6 +156,7 @@ impl<'a> Reader<'a> {
             settings,
             parser: JobParser::new(),
             host: config::info(None, None).host,
+            directory: config::directory(),
             variables: BTreeMap::new(),
             size_of_variables: 0,
             defaults: Vec::new(),
@@ -254,7 +256,8 @@ impl<'a> Reader<'a> {
     /// Resolves the `options` of a job as `dlock run` would.
     fn resolve(&mut self, entry: &Entry, key: Key, options: JobOptions) -> Result<Job, String> {
         let command = [crontab::shell(&self.variables).into(), "-c".into(), entry.command.clone()];
-        let alarm = self.alarm(entry, &options).map_err(words)?;
+        let grace = job_state::grace(options.grace.as_deref()).map_err(words)?.map(|grace| grace.max(MARGIN));
+        let alarm = self.alarm(entry, &options, grace.unwrap_or(GRACE)).map_err(words)?;
         let (run, _) = self.parser.parse(&options.arguments(&key, &command, Purpose::Check))?;
 
         let mut settings = self.settings.clone();
@@ -278,6 +281,7 @@ impl<'a> Reader<'a> {
             retry_after,
             programs: None,
             emptied_file: None,
+            source: Source::Loop { directory: self.directory.clone(), grace },
         };
         let zone = settings.time_zone.map(|zone| zone.value);
         Ok(Job {
@@ -296,8 +300,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the alarm of a job, or `None` if it has no alarm command.
-    fn alarm(&mut self, entry: &Entry, options: &JobOptions) -> Result<Option<JobAlarm>, ExitError> {
-        let grace = job_state::grace(options.grace.as_deref())?.max(MARGIN);
+    fn alarm(&mut self, entry: &Entry, options: &JobOptions, grace: Duration) -> Result<Option<JobAlarm>, ExitError> {
         let after = options.alarm_after.as_deref().map(|text| config::parse_duration("--alarm-after", text));
         let after = after.transpose()?.unwrap_or_default();
         let command_in = |name| self.variables.get(name).filter(|command| !command.is_empty()).map(OsString::from);
@@ -305,11 +308,7 @@ impl<'a> Reader<'a> {
         let Some(command) = command_in(ALARM) else {
             // An empty value turns the alarm off on purpose.
             if !self.variables.contains_key(ALARM) {
-                let given = [
-                    ("'--grace'", options.grace.is_some()),
-                    ("'--alarm-after'", options.alarm_after.is_some()),
-                    (RECOVERY, recovery.is_some()),
-                ];
+                let given = [("'--alarm-after'", options.alarm_after.is_some()), (RECOVERY, recovery.is_some())];
                 given.iter().filter(|(_, is_given)| *is_given).for_each(|(name, _)| self.lints.note_idle(entry, name));
             }
             return Ok(None);

@@ -65,7 +65,7 @@ impl JobProgress {
         if !calendar.is_identical(&new.timetable().calendar, now.reading()) {
             return Self { poller: self.poller, ..Self::new(self.index, new, self.agenda.with_new_schedule(now), now) };
         }
-        if *limits != new.timetable().limits {
+        if *limits != new.timetable().limits || old.line.source != new.line.source {
             self.awaited = None;
             self.agenda.look_at(now);
         }

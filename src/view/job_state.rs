@@ -6,7 +6,7 @@ use super::lease_end::LeaseEnd;
 use super::messages;
 use crate::config;
 use crate::exit::ExitError;
-use crate::job::{Attempt, GRACE, JobState};
+use crate::job::{Attempt, JobState};
 use crate::model::{CommandExit, Event, OwnerInfo, Record, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 
@@ -32,8 +32,8 @@ const NARROWING: [Narrowing; 5] = [
 pub(crate) const CATCH_UP: &str = "use 'dlock cron FILE --run KEY', or add '--catch-up' to the job's own 'dlock run'";
 
 /// Parses the value of `--grace`.
-pub(crate) fn grace(text: Option<&str>) -> Result<Duration, ExitError> {
-    text.map_or(Ok(GRACE), |text| config::parse_duration("--grace", text))
+pub(crate) fn grace(text: Option<&str>) -> Result<Option<Duration>, ExitError> {
+    text.map(|text| config::parse_duration("--grace", text)).transpose()
 }
 
 /// The last attempt of a job.

@@ -192,7 +192,7 @@ const REFUSALS: &str = "dlock_last_refusal_timestamp_seconds";
 /// Prints the metrics of the keys that the `filter` selects.
 ///
 /// Prints nothing until all records are read, so that a store that fails halfway leaves no partial output.
-pub(crate) fn print(reader: Reader, filter: &KeyFilter, grace: Duration) -> Result<(), ExitError> {
+pub(crate) fn print(reader: Reader, filter: &KeyFilter, grace: Option<Duration>) -> Result<(), ExitError> {
     let store = reader.store;
     let mut groups = Vec::new();
     let to_row = |record: Record| {

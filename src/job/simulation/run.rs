@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::times::MINUTE;
 use crate::job::{
-    Calendar, Cause, Check, Clocks, Finding, Line, Memory, OnBusy, Rule, Stage, Start, Timetable, Verdict,
+    Calendar, Cause, Check, Clocks, Finding, Line, Memory, OnBusy, Rule, Source, Stage, Start, Timetable, Verdict,
 };
 use crate::model::{
     AcquireRequest, CommandExit, Decision, Fence, HostTime, JobNote, Key, LeaseId, Limits, Mode, Occurrence, OwnerInfo,
@@ -188,6 +188,7 @@ pub(super) fn line(host: String, calendar: &Calendar, limits: Limits) -> Line {
         retry_after: None,
         programs: None,
         emptied_file: None,
+        source: Source::Run,
     }
 }
 

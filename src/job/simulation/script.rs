@@ -93,7 +93,7 @@ impl Script {
         }
     }
 
-    pub(super) const fn job(&self) -> JobState<'_> {
+    pub(super) fn job(&self) -> JobState<'_> {
         JobState::of(&self.store.record, self.store.now)
     }
 

@@ -78,6 +78,7 @@ pub(crate) fn restrict(
 /// Turns `--replace` into `--first`, so that the request neither stops a holder nor supersedes a waiter.
 pub(crate) fn withdraw(options: &mut RequestOptions) {
     options.requester.terms.replace = false;
+    options.requester.terms.replaces_own_job = false;
 }
 
 /// Returns whether a run that takes these keys in their order would meet a pause only after it has stopped a holder.

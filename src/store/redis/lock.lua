@@ -1078,6 +1078,14 @@ do
     return starts and tonumber(starts.fence) == tonumber(hold.fence) and tonumber(starts.time) < time
   end
 
+  -- Tells whether a request may replace the one with this data, as far as their jobs matter.
+  local function is_within_reach(ask, info)
+    if not ask.terms.own_job then return true end
+    local own, other = cjson.decode(ask.info), cjson.decode(info)
+    local job = own.scheduled and key or own.job_of
+    return job and job == (other.scheduled and key or other.job_of)
+  end
+
   -- Makes room for a request with --replace, as in src/model/terms.rs.
   local function replace(ask)
     local by, queued = without_process(ask.info), call('HGET', waiters, ask.lease)
@@ -1085,8 +1093,10 @@ do
     local known = queued and {} or waiting_terms()
     for _, lease in ipairs(next(known) and call('ZRANGE', queue, 0, -1) or {}) do
       if known[lease] and known[lease].replace and may_supersede(ask.terms, known[lease]) then
-        local other, others_main = build_of(cjson.decode(call('HGET', waiters, lease)).info)
-        if not number or not other or other == number and others_main == main then remove_waiter(lease, by) end
+        local info = cjson.decode(call('HGET', waiters, lease)).info
+        local other, others_main = build_of(info)
+        local is_rival = not number or not other or other == number and others_main == main
+        if is_rival and is_within_reach(ask, info) then remove_waiter(lease, by) end
       end
     end
     if is_kept_out(ask.terms) then return end
@@ -1095,7 +1105,7 @@ do
     for _, hold in ipairs({unpack(holds)}) do
       local other, others_main = build_in(hold)
       local is_older = tonumber(hold.asked_at) <= asked_at and (not spares_since or is_for_time_before(hold, spares_since))
-        and (not number or others_main == main and is_lower(other, number))
+        and (not number or others_main == main and is_lower(other, number)) and is_within_reach(ask, hold.info)
       if is_older and not hold.pause and not hold.revoked then unlock_lease(hold.lease, false, by) end
     end
   end

@@ -19,7 +19,7 @@ const LOCK_SCRIPT: &str = include_str!("lock.lua");
 /// The SHA-1 of [`LOCK_SCRIPT`], by which servers know the script.
 ///
 /// Computing it would take a tenth of the time of a run. A test checks this value instead.
-const LOCK_SCRIPT_SHA1: &str = "9906c8b06fc0cd17f9fa8b7cc9a4d5da05721690";
+const LOCK_SCRIPT_SHA1: &str = "5158358648f0a2ef5c42d60d35fdb1c38da1d3c2";
 
 impl RedisStore {
     /// Returns the request that runs an operation of the lock script, with `EVALSHA` or `EVAL`.

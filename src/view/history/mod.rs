@@ -33,7 +33,7 @@ pub(crate) struct Query<'a> {
     pub(crate) span: Option<Duration>,
     /// The store's time before the first record was read, if it is known.
     pub(crate) began_at: Timestamp,
-    pub(crate) grace: Duration,
+    pub(crate) grace: Option<Duration>,
     /// Whether a job counts even if it did not run. That is what a timeline has to show.
     pub(crate) shows_idle_jobs: bool,
     /// Whether the user has named one key, and no pattern.

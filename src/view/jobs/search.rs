@@ -44,7 +44,7 @@ pub(super) struct Today {
 pub(crate) struct Search<'a> {
     pub(super) reader: Reader<'a>,
     pub(super) patterns: &'a [String],
-    pub(super) grace: Duration,
+    pub(super) grace: Option<Duration>,
     pub(super) today: OnceCell<Today>,
 }
 
@@ -59,7 +59,7 @@ pub(super) struct Found<R> {
 }
 
 impl<'a> Search<'a> {
-    pub(crate) const fn new(reader: Reader<'a>, patterns: &'a [String], grace: Duration) -> Self {
+    pub(crate) const fn new(reader: Reader<'a>, patterns: &'a [String], grace: Option<Duration>) -> Self {
         Self { reader, patterns, grace, today: OnceCell::new() }
     }
 
@@ -109,7 +109,7 @@ impl Today {
 }
 
 impl<'a> Job<'a> {
-    fn of(record: &'a Record, now: Timestamp, grace: Duration) -> Option<Self> {
+    fn of(record: &'a Record, now: Timestamp, grace: Option<Duration>) -> Option<Self> {
         let state = JobState::of(record, now).with_grace(grace);
         let last_run = state.last_run();
         if state.schedule().is_none() && last_run.is_none() && state.last_skip(None).is_none() {

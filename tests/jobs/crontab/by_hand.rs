@@ -1,7 +1,10 @@
 //! `dlock cron --run`.
 
-use super::{Hosts, NOTE, check, starts};
-use crate::support::Store;
+use std::fs;
+
+use super::{Hosts, Loop, NOTE, check, due_job, starts, write};
+use crate::support::wall_clock::WallClock;
+use crate::support::{Store, finish, wait_for};
 
 #[test]
 fn a_run_by_hand_counts_and_a_job_that_is_done_needs_again() {
@@ -45,7 +48,41 @@ fn a_trial_by_hand_does_not_make_a_new_job_due() {
     let hosts = Hosts::at(&store, "12:00");
     hosts.write(&format!("# dlock: k --attempts 3 --retry-after 0\n0 3 * * * {NOTE}; false\n"));
     hosts.run(&["cron", "crontab", "--run", "k", "-q"]).says(1, &["does not know the job 'k'"]);
+    assert!(store.status("k")["schedule"].is_null());
     let _running = hosts.start("web1");
     hosts.await_due("k", "2025-03-02T03:00");
     assert_eq!(starts(&store), ["k 03:00 1"]);
+}
+
+#[test(quick(file, redis))]
+fn a_job_that_no_loop_has_gets_its_success_but_no_schedule(store: &Store) {
+    let text = format!("DLOCK_STORE={}\n# dlock: k\n@yearly {NOTE}\n", store.url());
+    check(store, &text, &["--run", "k"]).is(0, "", "");
+    check(store, &text, &["--run", "k"]).says(75, &["has succeeded for the scheduled time"]);
+    assert!(store.status("k")["schedule"].is_null());
+    assert_eq!(starts(store).len(), 1);
+}
+
+#[test(quick(file, redis), ci(every_store))]
+fn a_run_by_hand_needs_the_directory_of_one_of_the_loops(store: &Store) {
+    write(store, &due_job(store, "k", "touch mark; false"));
+    let crontab = store.path("crontab").to_string_lossy().into_owned();
+    let [first, second, other] = ["first", "second", "other"].map(|name| {
+        fs::create_dir(store.path(name)).expect("a directory");
+        store.path(name).canonicalize().expect("it is there")
+    });
+    let by_hand = |directory| finish(store.dlock(&["cron", &crontab, "--run", "k"]).current_dir(directory));
+    let clock = WallClock::new(store);
+    let start = |host, directory| {
+        let mut command = store.dlock(&["cron", &crontab]);
+        Loop::of(store, host, clock.shift(&mut command, 0).env(WallClock::HOST_NAME, host).current_dir(directory))
+    };
+    let running = start("web1", &first);
+    running.await_log("'k' has failed");
+    by_hand(&other).says(64, &[&format!("on web1 starts 'k' in the directory '{}'; change to", first.display())]);
+    assert!(!other.join("mark").exists());
+
+    let _second = start("web2", &second);
+    wait_for("the second directory", || by_hand(&second).status.code() == Some(1));
+    by_hand(&first).says(1, &["'k' has failed: exit 1"]);
 }

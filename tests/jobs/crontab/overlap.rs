@@ -112,7 +112,7 @@ fn a_run_by_hand_outlives_the_lease_that_it_has_released(store: &Store) {
     write(store, &format!("# dlock: k --overlap --ttl 10s\n* * * * * {HOLD}\n"));
     let by_hand = Loop::of(store, "hand", &mut cron(store, &["--run", "k"]));
     by_hand.await_log("'k' runs on without its key");
-    assert!(store.status("k")["schedule"]["last_success"].is_object());
+    assert!(store.run(&["history", "k"]).stdout.contains("ran on"));
     // This run ends after the first lease would have expired.
     store.run(&["run", "k", "-n", "--", "sleep", "10"]).is(0, "", "");
     fs::remove_file(store.path("hold")).expect("the command runs");

@@ -320,3 +320,62 @@ fn a_dismissed_run_that_hangs_gets_an_alarm_for_the_next_time() {
     hosts.set("10:05");
     running.await_output("'k' has no success for 2025-03-01T09:00:00+00:00, and its attempt still runs");
 }
+
+/// The store takes the keys of a job in the order of their names, so one job meets the other key first, and one its own key.
+fn replace_stops_only_its_own_job(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let replacing = ["a --also d1", "z --also d2", "held"]
+        .map(|job| format!("# dlock: {job} --replace --ttl 1h\n1,2 3 * * * {NOTE}; exec sleep 100\n"));
+    hosts.write(&format!(
+        "# dlock: other --also d1 --also d2 --also held --ttl 1h\n0 3 * * * {HOLD}\n{}",
+        replacing.concat()
+    ));
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    running.await_output("ready");
+    hosts.pass("03:01", &[&running]);
+    wait_for("three waiters", || hosts.run(&["status"]).stdout.matches("waiting").count() == 3);
+    fs::remove_file(store.path("hold")).expect("the job runs");
+    running.await_log("'other' has succeeded");
+    wait_for("the first runs", || starts(store).len() == 3);
+    hosts.pass("03:02", &[&running]);
+    wait_for("their replacements", || starts(store).len() == 6);
+    [Signal::SIGTERM, Signal::SIGINT].into_iter().for_each(|signal| running.signal(signal));
+    running.ends();
+}
+
+#[test]
+fn replace_stops_only_its_own_job_in_a_directory() {
+    replace_stops_only_its_own_job(&Store::new());
+}
+
+#[test]
+#[cfg(feature = "redis")]
+fn replace_stops_only_its_own_job_on_redis() {
+    super::hosts_alarm::on_server(|store, _| replace_stops_only_its_own_job(store));
+}
+
+#[test]
+fn the_views_use_the_grace_of_a_job_unless_they_get_their_own() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:59");
+    let write = |options| hosts.write(&format!("# dlock: k {options}\n0 3 * * * {HOLD}\n"));
+    write("--grace 6h");
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    running.await_output("ready");
+    let is_overdue = |options: &[&str]| {
+        let has = |verb: &[&str], words| hosts.run(&[verb, options].concat()).stdout.contains(words);
+        [
+            has(&["overdue", "k"], "still running"),
+            has(&["jobs", "k"], "overdue"),
+            has(&["metrics"], "overdue{key=\"k\"} 1"),
+        ]
+    };
+    hosts.set("04:30");
+    assert_eq!([is_overdue(&[]), is_overdue(&["--grace", "1h"])], [[false; 3], [true; 3]]);
+    hosts.set("09:30");
+    assert_eq!([is_overdue(&[]), is_overdue(&["--grace", "7h"])], [[true; 3], [false; 3]]);
+    write("--grace 8h");
+    wait_for("the new grace", || is_overdue(&[]) == [false; 3]);
+}
