@@ -57,8 +57,8 @@ pub(crate) enum StopReason {
     },
     /// The holder was asked to release a lease.
     Revoked {
-        /// The lease to release.
-        lease: LeaseNumber,
+        /// The lease to release. This is `None` for a side lease.
+        lease: Option<LeaseNumber>,
         /// The user who has asked, if known.
         by: Option<String>,
     },
@@ -182,7 +182,7 @@ impl RunState {
             // The heartbeat of a lease that dlock gave up before this run may still send events.
             Event::Lost(lease, _) | Event::Revoked(lease, _) if !self.deadlines.includes(lease) => Vec::new(),
             Event::Lost(lease, why) => self.stop_for(now, StopReason::Lost { lease: Some(lease), why }),
-            Event::Revoked(lease, by) => self.stop_for(now, StopReason::Revoked { lease, by }),
+            Event::Revoked(lease, by) => self.stop_for(now, StopReason::Revoked { lease: Some(lease), by }),
             Event::Renewed(lease, deadline) if matches!(self.stop_reason, None | Some(StopReason::MaxRun)) => {
                 self.deadlines.extend(lease, deadline);
                 vec![Action::SetDeadline(self.apply_deadline())]
@@ -402,9 +402,9 @@ mod tests {
         assert_eq!(state.tick(after(10)), [Action::Announce(StopReason::MaxRun), Action::Stop(KILL_AFTER)]);
         assert_eq!(
             state.next(after(11), Event::Revoked(*LEASE, None)),
-            [Action::Announce(StopReason::Revoked { lease: *LEASE, by: None })]
+            [Action::Announce(StopReason::Revoked { lease: Some(*LEASE), by: None })]
         );
-        assert_eq!(state.stop_reason, Some(StopReason::Revoked { lease: *LEASE, by: None }));
+        assert_eq!(state.stop_reason, Some(StopReason::Revoked { lease: Some(*LEASE), by: None }));
     }
 
     #[test]
@@ -457,7 +457,7 @@ mod tests {
         assert_eq!(state.next(START, Event::Renewed(other, at(9))), [Action::SetDeadline(Some(at(0)))]);
         assert_eq!(state.next(START, Event::Renewed(*LEASE, at(10))), [Action::SetDeadline(Some(at(9)))]);
         assert_eq!(state.next(START, Event::Lost(LeaseNumber::unique(), "released".into())), []);
-        let stop_reason = StopReason::Revoked { lease: other, by: None };
+        let stop_reason = StopReason::Revoked { lease: Some(other), by: None };
         let actions = state.next(START, Event::Revoked(other, None));
         assert_eq!(actions, [Action::Announce(stop_reason), Action::Stop(KILL_AFTER)]);
         assert_eq!(state.next(START, lost()), []);

@@ -124,6 +124,16 @@ impl<'a> Supervisor<'a> {
         self.actions.extend(self.state.stop_for(BootInstant::now(), StopReason::Lost { lease: None, why }));
     }
 
+    /// Stops the command, because this user has unlocked the lease that has followed that release.
+    pub(crate) fn unlock(&mut self, by: Option<String>) {
+        self.actions.extend(self.state.stop_for(BootInstant::now(), StopReason::Revoked { lease: None, by }));
+    }
+
+    /// Returns the exit code of the command, if only its background work still runs.
+    pub(crate) const fn exit_code(&self) -> Option<i32> {
+        if let Some(Status::Exited(code)) = self.state.status { Some(code) } else { None }
+    }
+
     fn learn(&mut self, news: News) {
         let (guardian, state, now) = (self.guardian, &mut self.state, BootInstant::now());
         // Only the first failure is announced.

@@ -35,6 +35,7 @@ const FITTING: [&str; 21] = [
 ];
 
 /// An option that a user has given to a job.
+#[derive(Clone)]
 pub(crate) struct GivenOption {
     /// The long name, without its dashes.
     pub(crate) name: &'static str,

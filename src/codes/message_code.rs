@@ -111,6 +111,7 @@ stable_ids! {
     StartsAgain "starts-again"
     OtherCommand "other-command"
     NotReported "not-reported"
+    StartGivenUp "start-given-up"
 }
 
 impl ToValue for MessageCode {

@@ -12,7 +12,7 @@ use crate::config::settings::Settings;
 use crate::connect::{self, change_each};
 use crate::exit::{Code, ExitError, ExitStatus};
 use crate::holder::REQUEST_TIMEOUT;
-use crate::job::JobState;
+use crate::job::{JobState, Standing};
 use crate::model::{JobNote, Key, OwnerInfo, Record, matches};
 use crate::output::{self, Level};
 use crate::store::{Cx, Edit, OpenMode, Scope, Store, StoreError};
@@ -45,11 +45,15 @@ pub(super) fn dismiss(args: &args::Dismiss, settings: &Settings) -> Result<ExitS
         record.schedule.as_ref()?;
         let job = JobState::of(&record, store.now());
         let is_named = !record.key.is_pattern() && patterns.iter().any(|name| name == record.key.as_str());
-        let is_selected = is_named || job.standing(job.last_run().as_ref()).needs_attention();
+        let is_selected =
+            is_named || matches!(job.standing(job.last_run().as_ref()), Standing::Overdue | Standing::Failed);
         Some((record.key.clone(), if is_selected { Candidate::of(job, &by) } else { None }))
     };
-    let ReadResult { records: jobs, gaps } =
-        KeyFilter::Matching(patterns.clone()).fold(Reader::new(settings, store), Scope::Jobs, select)?;
+    let ReadResult { records: jobs, gaps } = KeyFilter::Matching(patterns.clone()).fold(
+        Reader::new(settings, store).with_side_leases(),
+        Scope::Jobs,
+        select,
+    )?;
 
     let mut status = ExitStatus::OK;
     if let Some(kind) = gaps.unreadable.values().next() {

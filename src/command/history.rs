@@ -26,7 +26,7 @@ pub(super) fn history(history: &args::History, settings: &Settings) -> Result<Ex
     };
     let grace = job_state::grace(history.grace.as_deref())?;
     let store = connect::open(settings, OpenMode::Look)?;
-    let reader = Reader::new(settings, &*store);
+    let reader = Reader::new(settings, &*store).with_side_leases();
     let shows_idle_jobs = history.timeline || history.daily;
     let mut began_at = store.now();
     if began_at == Timestamp::default() && history.timeline {

@@ -69,7 +69,7 @@ fn read(reader: Reader, names: &[String]) -> Result<(Vec<Record>, Option<StoreEr
         let found = KeyFilter::Named(keys).fold(reader, Scope::All, Some)?;
         return Ok((found.records, found.gaps.missing()));
     }
-    let mut scan = Scan::new(reader, Scope::All, &Key::is_of_hosts);
+    let mut scan = Scan::new(reader, Scope::All, &Key::has_only_entries);
     let (mut records, mut gap) = (Vec::new(), None);
     while let Some(batch) = scan.next_batch()? {
         for (_, record) in batch {

@@ -15,7 +15,7 @@ pub(super) fn jobs(args: &args::Jobs, settings: &Settings) -> Result<ExitStatus,
     let grace = job_state::grace(args.list.grace.as_deref())?;
     let patterns = config::patterns(&args.list.keys)?;
     let store = connect::open(settings, OpenMode::Look)?;
-    let reader = Reader::new(settings, &*store);
+    let reader = Reader::new(settings, &*store).with_side_leases();
     let reader = if args.html { reader.with_host_groups() } else { reader };
     let search = Search::new(reader, &patterns, grace);
     let gaps = if args.html {

@@ -144,7 +144,9 @@ fn mark(
 /// Returns the keys that a run or a script holds. A holder around this process does not count: it waits for this process.
 fn still_held(reader: Reader, filter: &KeyFilter) -> Result<ReadResult<Key>, StoreError> {
     let counts = |holder: &Holder| !holder.is_cooling() && !surrounds_this_process(holder);
-    filter.fold(reader, Scope::Live, |record: Record| record.holders.iter().any(counts).then_some(record.key))
+    filter.fold(reader.with_side_leases(), Scope::Live, |record: Record| {
+        record.holders.iter().any(counts).then_some(record.key)
+    })
 }
 
 /// Waits until the paused keys have no holder. Returns code 75 if they still have one at the `deadline`.

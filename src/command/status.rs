@@ -35,7 +35,7 @@ pub(super) fn status(status: &args::Status, settings: &Settings) -> Result<ExitS
         return watch(filter, status.json, settings);
     }
     let store = connect::open(settings, OpenMode::Look)?;
-    let reader = Reader::new(settings, &*store);
+    let reader = Reader::new(settings, &*store).with_side_leases();
     let terminal = Terminal::of(Stream::Stdout).filter(|_| !status.json);
     let mut late = BTreeSet::new();
     let mut note_if_overdue = |record: &Record| {

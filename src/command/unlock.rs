@@ -2,6 +2,7 @@
 //!
 //! It revokes only the leases that it has shown, never one that was granted later.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -44,7 +45,13 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
         !leases.any(|lease| lease.secret().starts_with(wanted.as_deref().unwrap_or_default()))
     };
     let read = || store.read_for_lease(Cx::default(), Query::Record(&key), lacks_lease);
-    let record = connect::retry(settings, &*store, read)?.unwrap_or_else(|| Record::new(key.clone()));
+    let mut record = connect::retry(settings, &*store, read)?.unwrap_or_else(|| Record::new(key.clone()));
+    let side_key = Key::of_side_leases(&key);
+    if (record.schedule.is_some() || record.has_run_on())
+        && let Some(side) = connect::retry(settings, &*store, || store.inspect(&side_key))?
+    {
+        record.join(&side);
+    }
     let is_wanted = |waiter: &&Waiter| wanted.as_ref().is_some_and(|wanted| waiter.lease.secret().starts_with(wanted));
     if let Some(waiter) = record.queue.iter().find(is_wanted) {
         return remove_waiter(unlock, settings, &*store, &key, waiter);
@@ -86,7 +93,6 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     }
     let by = config::operator(unlock.note.clone());
     let by_script = selected.iter().any(|hold| !hold.attended && !hold.is_cooling());
-    let leases: Vec<LeaseId> = selected.iter().map(|hold| hold.lease).collect();
     // The level of an owner may last for days, but it ends with the run inside.
     let end = |hold: &&Holder| match &hold.levels[..] {
         [_, inside @ ..] if hold.entered && hold.has_first_level() => {
@@ -96,11 +102,17 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     };
     let time_left = selected.iter().filter_map(end).map(|end| end.since(store.now())).max();
     let wait = wait.or(time_left).unwrap_or(STOP_TIMEOUT);
-    let unlocked = connect::retry(settings, &*store, || {
-        store.edit(Cx::default(), &key, &Edit::Revoke { leases: leases.clone(), force: unlock.force, by: by.clone() })
-    })?
-    .unlocked;
-    if unlocked.told == 0 || wait_for_end(settings, &*store, &key, &leases, wait)? {
+    let mut told: BTreeMap<&Key, Vec<LeaseId>> = BTreeMap::new();
+    for hold in &selected {
+        told.entry(if hold.info.runs_on.is_some() { &side_key } else { &key }).or_default().push(hold.lease);
+    }
+    for (held, leases) in told.clone() {
+        let revoke = Edit::Revoke { leases, force: unlock.force, by: by.clone() };
+        if connect::retry(settings, &*store, || store.edit(Cx::default(), held, &revoke))?.unlocked.told == 0 {
+            told.remove(held);
+        }
+    }
+    if wait_for_end(settings, &*store, &key, told, wait)? {
         log_info!(Unlocked, "'{key}' was unlocked");
         if by_script && unlock.yes {
             log_warn!(
@@ -164,21 +176,24 @@ fn remove_waiter(
     Ok(Code::Busy.into())
 }
 
-/// Waits until none of the leases holds the key, and shows that on a terminal. Returns `false` after a timeout of `wait`.
+/// Waits until the `leases` of the user's `key` have left their keys, and shows that on a terminal.
+///
+/// Returns `false` after a timeout of `wait`.
 fn wait_for_end(
     settings: &Settings,
     store: &dyn Store,
     key: &Key,
-    leases: &[LeaseId],
+    mut leases: BTreeMap<&Key, Vec<LeaseId>>,
     wait: Duration,
 ) -> Result<bool, ExitError> {
     let deadline = BootInstant::now().after(wait);
-    let condition = WaitFor::Ends(leases.to_vec());
     let is_live = Terminal::of(Stream::Stderr).is_some() && log::max_level() >= LevelFilter::Warn;
-    let wait_until_free = || loop {
-        let record = connect::retry(settings, store, || store.inspect(key))?;
-        if !record.is_some_and(|record| leases.iter().any(|lease| record.hold(*lease).is_some())) {
-            return Ok(true);
+    let mut wait_until_free = || loop {
+        let Some(first) = leases.first_entry() else { return Ok(true) };
+        let record = connect::retry(settings, store, || store.inspect(first.key()))?;
+        if !record.is_some_and(|record| first.get().iter().any(|lease| record.hold(*lease).is_some())) {
+            first.remove();
+            continue;
         }
         let left = deadline.left();
         if left.is_zero() {
@@ -190,7 +205,9 @@ fn wait_for_end(
             live::draw(Stream::Stderr, &[Line::from(line)]);
         }
         let timeout = if is_live { left.min(TICK) } else { left };
-        connect::retry(settings, store, || store.wait(key, &condition, Some(timeout)))?;
+        connect::retry(settings, store, || {
+            store.wait(first.key(), &WaitFor::Ends(first.get().clone()), Some(timeout))
+        })?;
     };
     let is_free = wait_until_free();
     live::wipe();

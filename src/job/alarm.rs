@@ -1,6 +1,7 @@
 //! When a job gets an alarm, a reminder or a recovery.
 //!
-//! It gets an alarm if it is overdue, nothing holds the alarm back, and the last alarm is old enough.
+//! It gets an alarm if it is overdue, nothing holds the alarm back, and the last alarm is old enough. A later success does not
+//! drop that alarm: `untold.rs` finds the failures that no poll has seen in time.
 
 use std::time::Duration;
 
@@ -47,6 +48,8 @@ pub(crate) struct Alarm {
     pub(crate) is_unstarted: bool,
     /// Whether nothing has happened since the `previous` alarm.
     pub(crate) is_reminder: bool,
+    /// Whether it tells of a failure by which the job is not overdue any more, or never was.
+    pub(crate) is_past: bool,
     pub(super) previous: Sent,
 }
 
@@ -58,6 +61,8 @@ pub(crate) enum Reason {
     Grace,
     /// Its attempt still runs.
     Running,
+    /// Its command has failed after it had run on.
+    RanOn,
 }
 
 /// What a loop knows about a job besides its record.
@@ -95,6 +100,7 @@ impl Circumstances<'_> {
             is_expired,
             is_unstarted,
             is_reminder: !has_news,
+            is_past: false,
             previous: self.sent,
         })
     }
@@ -167,7 +173,7 @@ fn reason(job: JobState, due: Timestamp) -> (Timestamp, Reason) {
 pub(crate) struct Sent {
     pub(super) at: Timestamp,
     pub(super) time: Timestamp,
-    failure: Fence,
+    pub(super) failure: Fence,
     reminded: Timestamp,
     promised: Timestamp,
     closed: Timestamp,
@@ -250,6 +256,11 @@ impl Sent {
         self.at.after(wait)
     }
 
+    /// Returns whether the last alarm has come after this moment.
+    pub(crate) fn is_after(self, moment: Timestamp) -> bool {
+        self.at > moment
+    }
+
     /// Returns whether the last alarm has yet to get its recovery.
     pub(super) fn is_open(self) -> bool {
         self.at > self.closed
@@ -261,7 +272,7 @@ impl Sent {
     }
 
     /// Returns the change for an alarm that is about no scheduled time.
-    pub(super) fn of_alarm_at(now: Timestamp, is_reminder: bool) -> Self {
+    pub(crate) fn of_alarm_at(now: Timestamp, is_reminder: bool) -> Self {
         Self { at: now, reminded: if is_reminder { now } else { Timestamp::default() }, ..Self::default() }
     }
 
@@ -277,7 +288,25 @@ impl Sent {
 
     /// Returns the last success, if it has followed the last alarm or makes up for its time.
     pub(crate) fn success(self, job: JobState<'_>) -> Option<Success<'_>> {
-        job.success().filter(|success| success.occurrence.time >= self.time || success.end.at > self.at)
+        job.finished_success().filter(|success| success.occurrence.time >= self.time || success.end.at > self.at)
+    }
+}
+
+impl Alarm {
+    /// Returns whether the alarm is still worth its message. A success for a later time does not undo a failure.
+    fn holds(self, job: JobState) -> bool {
+        if let Some(fence) = self.failure {
+            // The holder of an expired lease may only have lost its store.
+            let has_succeeded = job.results().iter().any(|end| end.fence == fence && end.is_success());
+            if has_succeeded || job.record.side_lease_of(fence).is_some() && self.reason == Reason::RanOn {
+                return false;
+            }
+        }
+        if self.is_past || job.success().is_some_and(|success| success.occurrence.time >= self.time) {
+            return !self.is_reminder;
+        }
+        // A first failure gets an alarm that says more.
+        job.is_overdue() && !(self.is_unstarted && job.due_failure().is_some())
     }
 }
 
@@ -290,22 +319,16 @@ impl Message {
     }
 
     /// Returns whether no host has sent the message since the poll, and the `job` still calls for it.
-    ///
-    /// An alarm whose command has failed is also needed after a success. Otherwise a broken mail server could hide a failure.
-    pub(crate) fn is_needed(self, job: JobState, is_retry: bool) -> bool {
+    pub(crate) fn is_needed(self, job: JobState) -> bool {
         match self {
-            Self::Alarm(alarm) => {
-                let is_current = job.is_overdue() && alarm.is_unstarted == job.is_unstarted();
-                let is_true = is_current || is_retry && self.has_succeeded(job);
-                is_true && !job.is_dismissed(alarm.time) && !self.is_among(Sent::of(job))
-            }
+            Self::Alarm(alarm) => alarm.holds(job) && !job.is_dismissed(alarm.time) && !self.is_among(Sent::of(job)),
             Self::Recovery(_) => !job.is_overdue() && !self.is_among(Sent::of(job)),
         }
     }
 
     /// Returns whether the job has succeeded for the time of the alarm, or for a later one.
     pub(crate) fn has_succeeded(self, job: JobState) -> bool {
-        job.success().is_some_and(|success| success.occurrence.time >= self.time())
+        job.finished_success().is_some_and(|success| success.occurrence.time >= self.time())
     }
 
     pub(super) fn is_among(self, sent: Sent) -> bool {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use jiff::tz::{self, TimeZone};
 use jiff::{SignedDuration, Timestamp as Instant};
+use serde::{Deserialize, Serialize};
 
 use super::Expression;
 use crate::model::{EarlierSchedule, Occurrence, Schedule, Timestamp};
@@ -25,7 +26,10 @@ const SECOND: SignedDuration = SignedDuration::from_secs(1);
 /// A time zone with the name that users see.
 ///
 /// Do not compare `rules` with `==`. That links a table of all zones, whose 1,200 relocations slow down each start of dlock.
-#[derive(Clone, Debug)]
+///
+/// A message has only its name, and the receiver loads the rules.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub(crate) struct Zone {
     pub(crate) name: String,
     pub(crate) rules: TimeZone,
@@ -57,6 +61,20 @@ impl Zone {
     /// Returns a zone that is always this many seconds ahead of UTC.
     fn fixed(name: &str, utc_offset: i32) -> Option<Self> {
         Some(Self { name: name.into(), rules: TimeZone::fixed(tz::Offset::from_seconds(utc_offset).ok()?) })
+    }
+}
+
+impl TryFrom<String> for Zone {
+    type Error = String;
+
+    fn try_from(name: String) -> Result<Self, String> {
+        Self::named_or_rule(&name).ok_or(name)
+    }
+}
+
+impl From<Zone> for String {
+    fn from(zone: Zone) -> Self {
+        zone.name
     }
 }
 
@@ -95,6 +113,10 @@ impl Calendar {
     /// Returns the expression as the user wrote it.
     pub(crate) fn expression(&self) -> &str {
         &self.expression.text
+    }
+
+    pub(crate) fn into_zone(self) -> Zone {
+        self.zone
     }
 
     /// Returns the name of the zone.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::silence::Witness;
 use super::{JobState, Sent};
 use crate::model::{EventKind, HostReport, Key, OwnerInfo, Record, Timestamp};
 
@@ -137,6 +138,8 @@ pub(crate) struct Shortage {
     /// The last count, unless the store has failed since.
     last: Option<Headcount>,
     last_time: Timestamp,
+    /// The first count since which the loop has always had its entry.
+    present_since: Option<Timestamp>,
     /// For how long there have been too few hosts.
     lasted: Duration,
     /// Since when there have been enough hosts that are not ending.
@@ -209,6 +212,7 @@ impl Shortage {
         let now = count.now;
         self.lasted = self.lasted_at(count);
         self.trend.note(count.hosts, now);
+        self.present_since = Some(self.present_since.filter(|_| count.had_entry).unwrap_or(now).min(now));
         // The clock may have been set back.
         self.complete_since = count.is_complete.then(|| self.complete_since.unwrap_or(now).min(now));
         self.last = Some(count);
@@ -255,6 +259,12 @@ impl Shortage {
         }
         let is_unconfirmed = last.now.since(self.complete_since?) < CONFIRMATION;
         (is_unconfirmed && self.sent.values().any(|sent| sent.is_open())).then_some(CONFIRMATION)
+    }
+
+    /// Returns what the last count means for the alarm about a silent loop, for the alarm command with this `lock`.
+    pub(crate) fn witness(&self, lock: &Key) -> Option<Witness> {
+        let Headcount { now, is_short, .. } = self.last?;
+        Some(Witness { now, present_since: self.present_since?, is_short, last_alarm: self.known(lock).at })
     }
 
     /// Returns the messages for an alarm command that the loop has sent or seen. The store may have lost their marks.

@@ -23,15 +23,19 @@ mod legacy;
 mod look;
 mod missed;
 mod month;
+mod namesake;
 mod poll;
 pub(crate) mod programs;
 mod registration;
 mod rules;
+mod silence;
 #[cfg(test)]
-mod simulation;
+pub(crate) mod simulation;
 mod state;
 mod turn;
+mod untold;
 mod warnings;
+mod zone_choice;
 
 pub(crate) use self::agenda::Agenda;
 pub(crate) use self::alarm::{Alarm, AlarmRule, MARGIN, Message, Reason, Sent, Sequel};
@@ -48,4 +52,6 @@ pub(crate) use self::missed::Missed;
 pub(crate) use self::month::Month;
 pub(crate) use self::poll::{Poll, Polled, Poller, Repairs};
 pub(crate) use self::rules::{MAX_PASSED_OVER, spares_since_at_further_key};
+pub(crate) use self::silence::SilentLoop;
 pub(crate) use self::state::{Attempt, GRACE, JobState, Standing, Success};
+pub(crate) use self::zone_choice::ZoneChoice;

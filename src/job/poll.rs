@@ -8,12 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::alarm::Circumstances;
 use super::change::Coverage;
+use super::namesake::{Namesake, Namesakes};
 use super::registration::Registration;
 use super::{
     Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Message, Month, Rule, Sent, Sequel,
     Stage, Timetable,
 };
-use crate::model::{Fence, Forgotten, HostTime, JobNote, OwnerInfo, Record, Schedule, Timestamp};
+use crate::model::{Event, Fence, Forgotten, HostTime, JobNote, OwnerInfo, Record, Schedule, Timestamp};
 
 /// The time between two polls of a job that has an alarm and is due.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -24,8 +25,8 @@ const IDLE_INTERVAL: Duration = Duration::from_mins(5);
 /// How late a poll may come. A later one shows that the loop or its host was frozen.
 const MAX_DELAY: Duration = Duration::from_mins(2);
 
-/// The shortest time between two warnings about a namesake of a job.
-const NAMESAKE_QUIET: Duration = Duration::from_hours(24);
+/// For how long before its first poll a loop tells of the failures that a success has followed. A restart may have cut an alarm off.
+const HINDSIGHT: Duration = Duration::from_hours(1);
 
 /// What a loop remembers between its polls of one job.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -38,8 +39,12 @@ pub(crate) struct Poller {
     answered: Option<(HostTime, Timestamp)>,
     /// The last moment at which the next answer is in time. It is `None` until the first answer.
     deadline: Option<Timestamp>,
-    /// The first poll, or the last one that has failed, has come late or has found a pause.
+    /// When the last poll has begun, if it has had no answer.
+    failed_at: Option<Timestamp>,
+    /// From when the grace of a job counts that was due during a break; see [`Self::watch`].
     watched_since: Timestamp,
+    /// The first poll at which the job had an alarm.
+    alarmed_since: Option<Timestamp>,
     due: Option<Timestamp>,
     record: Option<Fingerprint>,
 
@@ -47,6 +52,8 @@ pub(crate) struct Poller {
     sent: Sent,
     /// The last failed attempt of this loop.
     own_failure: Option<Fence>,
+    /// The same at the beginning of the last poll with an answer.
+    read_failure: Option<Fence>,
     namesakes: Namesakes,
 }
 
@@ -61,6 +68,8 @@ pub(crate) struct Polled<'a> {
     pub(crate) look: Option<&'a Look>,
     /// Whether a key of `--also` is paused. That matters only while the job is due.
     pub(crate) has_paused_key: bool,
+    /// Whether the loop is ending. It starts no run then, and its file may be outdated.
+    pub(crate) is_ending: bool,
 }
 
 /// The result of a poll. It counts only after the writes.
@@ -70,6 +79,8 @@ pub(crate) struct Poll {
     /// Whether the store has lost the job or its last success since the last poll.
     pub(crate) is_lost: bool,
     pub(crate) message: Option<Message>,
+    /// See [`JobState::conflict_since`].
+    pub(crate) conflict_since: Option<Timestamp>,
 }
 
 /// What a look or a poll has to store.
@@ -77,6 +88,7 @@ pub(crate) struct Repairs {
     pub(crate) schedule: Option<Schedule>,
     /// The dismissal of the times whose successes the store has lost.
     pub(crate) dismissal: Option<JobNote>,
+    pub(crate) namesake: Namesake,
 }
 
 impl Poller {
@@ -102,9 +114,14 @@ impl Poller {
         self.due.is_some_and(|due| due <= self.store_time(now))
     }
 
-    /// Returns whether the job is due, and has had no alarm for that time.
+    /// Returns whether the job is due, and has had no alarm for that time, or whether a failure has had no poll.
     pub(crate) fn awaits_result(&self, now: HostTime) -> bool {
-        self.is_due(now) && self.due > Some(self.sent.time)
+        self.is_due(now) && self.due > Some(self.sent.time) || self.has_unread_failure()
+    }
+
+    /// Returns whether an attempt of this loop has failed since the last poll with an answer has begun.
+    pub(crate) fn has_unread_failure(&self) -> bool {
+        self.own_failure != self.read_failure
     }
 
     /// Notes that a poll begins `now`, and returns the poller for it. Unless the poll is learned, it counts as failed.
@@ -112,7 +129,7 @@ impl Poller {
         self.is_hurried = false;
         self.plan(has_alarm, now);
         let polling = *self;
-        self.watched_since = self.store_time(now);
+        self.failed_at = Some(self.store_time(now));
         self.deadline = self.deadline.map(|_| self.store_time(self.next).after(MAX_DELAY));
         polling
     }
@@ -156,17 +173,13 @@ impl Poller {
         self.answered.map_or(now.reading(), |(host, store)| store.after(now.since(host)))
     }
 
-    /// Returns a host that runs another command under the name of this job, at most once a day.
-    pub(crate) fn find_namesake<'a>(&mut self, line: &Line, job: JobState<'a>) -> Option<&'a str> {
-        self.namesakes.find(line, job)
-    }
-
     /// Polls the `record` of a job. The record has the repairs afterwards.
     pub(crate) fn poll(mut self, polled: Polled, record: &mut Record) -> (Poll, Repairs) {
-        let Polled { line, rule, clocks, look, .. } = polled;
+        let Polled { line, rule, clocks, look, is_ending, .. } = polled;
         let now = clocks.store;
         let lost = self.record.filter(|known| known.is_lost(JobState::of(record, now)));
-        let schedule = look.and_then(|look| look.schedule.clone()).or_else(|| missing_schedule(line, record, clocks));
+        let missing = || if is_ending { None } else { missing_schedule(line, record, clocks) };
+        let schedule = look.and_then(|look| look.schedule.clone()).or_else(missing);
         if let Some(schedule) = &schedule {
             record.set_schedule(schedule);
         }
@@ -175,13 +188,16 @@ impl Poller {
         if let Some(dismissal) = &dismissal {
             record.note_job(&now, dismissal);
         }
+        let namesake = self.namesakes.find(line, JobState::of(record, now)).unwrap_or_default();
+        for mark in &namesake.marks {
+            record.raise(mark);
+        }
 
         let job = JobState::of(record, now).with_grace(rule.map(|rule| rule.grace));
         let has_pause = polled.has_paused_key || record.pauses().next().is_some();
         let is_paused = has_pause && !line.info.terms.ignore_pause;
-        if is_paused || self.deadline.is_none_or(|deadline| deadline < now) || now < self.watched_since {
-            self.watched_since = now;
-        }
+        self.watch(job, is_paused, is_ending);
+        self.alarmed_since = rule.map(|_| self.alarmed_since.unwrap_or(now).min(now));
         self.sent = self.sent.merge(Sent::of(job), now);
         let message = match (rule, &line.rule) {
             (Some(rule), Rule::Scheduled(timetable)) => {
@@ -194,22 +210,46 @@ impl Poller {
         };
 
         self.record = Fingerprint::of(job);
+        self.read_failure = self.own_failure;
         self.answered = Some((clocks.host, now));
         // A run makes its time due, also if the record does not have that time.
         self.due = job.due().into_iter().chain(planned).min();
         self.plan(rule.is_some(), clocks.host);
         self.deadline = Some(self.store_time(self.next).after(MAX_DELAY));
-        (Poll { poller: self, is_lost: lost.is_some(), message }, Repairs { schedule, dismissal })
+        let poll = Poll { poller: self, is_lost: lost.is_some(), message, conflict_since: job.conflict_since() };
+        (poll, Repairs { schedule, dismissal, namesake })
+    }
+
+    /// Notes a break before this poll. The grace of the job begins anew after a start of the loop or a pause.
+    ///
+    /// After other breaks it goes on where it was. Otherwise a store that fails now and then would put the alarm off for ever.
+    fn watch(&mut self, job: JobState, is_paused: bool, is_ending: bool) {
+        let failed_at = self.failed_at.take();
+        let Some((_, answered_at)) = self.answered.filter(|_| !is_paused && self.watched_since <= job.now) else {
+            self.watched_since = job.now;
+            return;
+        };
+        // A loop that was frozen may start the job now, unless it is ending.
+        let was_frozen = !is_ending && self.deadline < Some(job.now);
+        if let Some(end) = if was_frozen { Some(job.now) } else { failed_at } {
+            let watched = job.due().map_or_default(|due| answered_at.since(due.max(self.watched_since)));
+            self.watched_since = end.min(job.now).before(watched);
+        }
     }
 
     /// Returns the alarm that a job needs. The host of a failure has the output, so the other hosts wait for one poll.
     ///
     /// A reminder needs no output.
     fn alarm(&self, circumstances: Circumstances, job: JobState) -> Option<Alarm> {
-        let alarm = circumstances.alarm(job)?;
-        let has_output = job.due_failure().filter(|end| end.ending.is_some() && Some(end.fence) != self.own_failure);
-        let Some(failure) = has_output.filter(|_| !alarm.is_reminder) else { return Some(alarm) };
         let earlier = JobState { now: job.now.before(INTERVAL), ..job };
+        let has_output = |end: &&Event| end.ending.is_some() && Some(end.fence) != self.own_failure;
+        let Some(alarm) = circumstances.alarm(job) else {
+            let (alarm, failure) = circumstances.untold(job, self.alarmed_since?.before(HINDSIGHT))?;
+            return (!has_output(&failure) || failure.at <= earlier.now).then_some(alarm);
+        };
+        let Some(failure) = job.due_failure().filter(has_output).filter(|_| !alarm.is_reminder) else {
+            return Some(alarm);
+        };
         (failure.at <= earlier.now && circumstances.alarm(earlier).is_some()).then_some(alarm)
     }
 
@@ -287,38 +327,4 @@ impl Fingerprint {
 
 fn last_success(job: JobState) -> Option<Fence> {
     job.record.scheduled_success.as_ref().map(|end| end.fence)
-}
-
-/// What a loop remembers of the attempts of other hosts. By default it has read no record.
-///
-/// It shows that another crontab has a job of the same name. Each time would go to only one of the two jobs.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct Namesakes {
-    /// The checksum of the line at the last read.
-    paths: Option<u16>,
-    /// The fence of the record then.
-    fence: Fence,
-    warned_at: Option<Timestamp>,
-}
-
-impl Namesakes {
-    /// Returns the host of an attempt with other programs than those of the `line`, if it is time for a warning.
-    ///
-    /// Only an attempt since the last read counts. An earlier one may have run this very line before an edit.
-    fn find<'a>(&mut self, line: &Line, job: JobState<'a>) -> Option<&'a str> {
-        let own = line.info.paths?;
-        let before = *self;
-        self.paths = Some(own);
-        self.fence = job.record.fence;
-        if before.paths != Some(own) || before.warned_at.is_some_and(|at| job.now.distance(at) < NAMESAKE_QUIET) {
-            return None;
-        }
-        let running = job.running_attempt().map(|holder| (holder.fence, &holder.info));
-        let ended = job.record.attempt.as_ref().map(|end| (end.fence, &end.info));
-        let is_other = |info: &OwnerInfo| info.paths.is_some_and(|paths| paths != own);
-        let (_, other) =
-            running.into_iter().chain(ended).find(|(began, info)| *began > before.fence && is_other(info))?;
-        self.warned_at = Some(job.now);
-        Some(&other.host)
-    }
 }

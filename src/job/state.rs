@@ -2,16 +2,23 @@
 //!
 //! A dismissed time is not due, and gets no start. It still counts as missed.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::Calendar;
 use crate::model::{
-    Dismissal, Dismissed, Event, EventKind, Fence, Holder, MAX_AHEAD, Occurrence, OwnerInfo, Record, RefusedRun,
-    RunResult, Schedule, SkipReason, Starts, Timestamp,
+    Dismissal, Dismissed, Event, EventKind, Fence, Holder, MAX_AHEAD, MarkName, Occurrence, OwnerInfo, Record,
+    RefusedRun, RunResult, Schedule, SkipReason, Starts, Timestamp,
 };
 
 /// How long after its scheduled time a job may take to succeed, unless the user gives another time.
 pub(crate) const GRACE: Duration = Duration::from_secs(3600);
+
+/// For how long two commands may share a name. An edit takes some time to reach all hosts.
+const CONFLICT_AFTER: Duration = Duration::from_hours(24);
+
+/// How often a loop notes that such a conflict goes on.
+pub(super) const CONFLICT_STEP: Duration = Duration::from_hours(1);
 
 /// The job of a key at one moment.
 #[derive(Clone, Copy)]
@@ -66,6 +73,25 @@ impl<'a> JobState<'a> {
     /// Returns the last success of a scheduled run, unless it comes from a wrong clock.
     pub(crate) fn success(self) -> Option<Success<'a>> {
         self.stored_success().filter(|success| !self.is_far_ahead(success.occurrence.time))
+    }
+
+    /// Returns the last success whose command has ended. [`Self::success`] may be the release of a command that runs on.
+    pub(crate) fn finished_success(self) -> Option<Success<'a>> {
+        let stored = self.success()?;
+        if !stored.end.has_run_on() {
+            return Some(stored);
+        }
+        let end = self.results().into_iter().rfind(|end| end.is_success())?;
+        Some(Success { end, occurrence: end.occurrence()? })
+    }
+
+    /// Returns the results of the last attempts, in the order of their ends. A command that runs on has none yet.
+    pub(crate) fn results(self) -> Vec<&'a Event> {
+        let mut ends = self.record.known_events();
+        ends.retain(|end| end.ends_attempt() && self.record.side_lease_of(end.fence).is_none());
+        // A user may unlock a key that is cooling after the end of its run.
+        ends.dedup_by_key(|end| end.fence);
+        ends
     }
 
     /// Returns the last success of a scheduled run if it comes from a wrong clock, and so does not count.
@@ -181,10 +207,10 @@ impl<'a> JobState<'a> {
 
     /// Returns the last attempt of a scheduled run.
     pub(crate) fn last_attempt(self) -> Option<Attempt<'a>> {
-        if let Some(holder) = self.running_attempt() {
+        let ended = self.record.end_of_last_attempt();
+        if let Some(holder) = self.running_attempt().or_else(|| self.record.side_lease_of(ended?.fence)) {
             return Some(Attempt::Running(holder));
         }
-        let ended = self.record.end_of_last_attempt();
         // A run says more than the refusals that it has caused.
         let has_failed = self.last_failure().is_some();
         let is_effect = |run: &RefusedRun| run.skip_reason() == SkipReason::Cooling || has_failed && !run.is_setback();
@@ -259,6 +285,8 @@ impl<'a> JobState<'a> {
         let is_dismissed = self.is_dismissed_after(last_run);
         if self.is_overdue() {
             Standing::Overdue
+        } else if self.conflict_since().is_some() {
+            Standing::Conflict
         } else if self.present_run().is_some() {
             Standing::Running
         } else if !is_dismissed && last_run.is_some_and(|end| end.result() != Some(RunResult::Ok)) {
@@ -278,12 +306,27 @@ impl<'a> JobState<'a> {
         }
     }
 
-    /// Returns the run that holds the key. With a schedule, only a scheduled run counts.
+    /// Returns the run that holds the key, or whose command runs on. With a schedule, only a scheduled run counts.
     pub(crate) fn present_run(self) -> Option<&'a Holder> {
         if self.schedule().is_some() {
-            return self.running_attempt();
+            return self.running_attempt().or_else(|| self.record.side_leases().last());
         }
         self.record.holders.iter().find(|holder| !holder.is_cooling() && holder.info.is_of_run())
+    }
+
+    /// Returns since when two crontabs have had the job, if they still have it after a day.
+    pub(crate) fn conflict_since(self) -> Option<Timestamp> {
+        let span = self.span_of_conflict()?;
+        (span.end.since(span.start) >= CONFLICT_AFTER).then_some(span.start)
+    }
+
+    /// Returns the first and the last time in a row for which loops have found another command, unless that row has ended.
+    pub(super) fn span_of_conflict(self) -> Option<Range<Timestamp>> {
+        let time_of = |name| self.record.rank_of(name).map(Timestamp::from_micros);
+        let span = time_of(MarkName::ConflictSince)?..time_of(MarkName::ConflictSeen)?;
+        // A poll finds only the last attempt, which may be that of its own crontab. So the loops get time for many polls.
+        let expected = Calendar::of(self.schedule()?)?.occurrence_at(self.now.before(CONFLICT_STEP * 2))?.time;
+        (expected <= span.end.after(CONFLICT_STEP)).then_some(span)
     }
 
     /// Returns the first scheduled time that is still to come and may get a start.
@@ -358,6 +401,8 @@ pub(crate) enum Standing {
     Overdue,
     /// Its last run has failed or was lost.
     Failed,
+    /// Two crontabs have different commands under its name.
+    Conflict,
     /// It has no schedule, and its last run did not get its keys.
     Skipped,
     Paused,
@@ -374,6 +419,6 @@ pub(crate) enum Standing {
 impl Standing {
     /// Returns whether the job is not doing its work.
     pub(crate) const fn needs_attention(self) -> bool {
-        matches!(self, Self::Overdue | Self::Failed | Self::Skipped)
+        matches!(self, Self::Overdue | Self::Failed | Self::Conflict | Self::Skipped)
     }
 }

@@ -201,6 +201,11 @@ impl Event {
         self.kind == EventKind::Released && !self.secondary && self.ending.as_ref().is_some_and(CommandExit::is_success)
     }
 
+    /// Returns whether this is the release of a command that went on without its key.
+    pub(crate) fn has_run_on(&self) -> bool {
+        self.ending.as_ref().is_some_and(|ending| ending.has_run_on)
+    }
+
     /// Returns the scheduled time that the command has run for, if this is its release.
     pub(crate) fn occurrence(&self) -> Option<Occurrence> {
         Some(self.ending.as_ref()?.scheduled.as_ref()?.occurrence)

@@ -141,6 +141,11 @@ pub(crate) enum MarkName<'a> {
     /// The moment up to which the alarms have had their recovery, or get none.
     AlarmClosed,
 
+    /// The first scheduled time in a row for which loops have found the command of another crontab.
+    ConflictSince,
+    /// The last such time. It rises at most once an hour.
+    ConflictSeen,
+
     /// The first scheduled time since the last start whose window a run has missed.
     Late,
     /// The moment just after the time of the last start, once a run has warned that no run meets the window.
@@ -179,6 +184,8 @@ impl fmt::Display for MarkName<'_> {
             Self::Reminded => f.write_str("reminded"),
             Self::RecoveryPromised => f.write_str("recovery promised"),
             Self::AlarmClosed => f.write_str("alarm closed"),
+            Self::ConflictSince => f.write_str("conflict since"),
+            Self::ConflictSeen => f.write_str("conflict seen"),
             Self::Late => f.write_str("late"),
             Self::WindowNotMet => f.write_str("window not met"),
             Self::OtherSchedule { expression, zone } => write!(f, "schedule {expression} {zone}"),

@@ -103,8 +103,13 @@ impl Key {
         Self(format!("{HOSTS_PREFIX}{}", crc32fast::hash(group.0.as_bytes())))
     }
 
-    /// Returns whether this is the key of a group of hosts. Such a key is always held, but its leases exclude no client.
-    pub(crate) fn is_of_hosts(&self) -> bool {
+    /// Returns the key on which the commands of a `job` have their side leases. No group of hosts has the further zero.
+    pub(crate) fn of_side_leases(job: &Self) -> Self {
+        Self(format!("{HOSTS_PREFIX}0{}", crc32fast::hash(job.0.as_bytes())))
+    }
+
+    /// Returns whether this is the key of a group of hosts, or of side leases. Its leases exclude no client.
+    pub(crate) fn has_only_entries(&self) -> bool {
         self.0.strip_prefix(HOSTS_PREFIX).is_some_and(|rest| rest.parse::<u32>().is_ok())
     }
 

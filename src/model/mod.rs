@@ -29,6 +29,7 @@ mod reentry;
 mod refused_run;
 mod request;
 mod schedule;
+mod side_lease;
 mod tally;
 mod terms;
 #[cfg(test)]
@@ -52,7 +53,7 @@ pub use self::long_queue::Rest;
 pub(crate) use self::long_queue::WAITER_START;
 pub use self::mode::Mode;
 pub use self::owner::OwnerInfo;
-pub(crate) use self::owner::{HostReport, KeeperProcesses, Terms};
+pub(crate) use self::owner::{HostReport, KeeperProcesses, RunsOn, Terms};
 pub use self::participants::{Holder, Level, Waiter};
 pub use self::pause::{Pause, matches};
 pub use self::queue::{OFFER, OFFERS, WAITER_TTL};

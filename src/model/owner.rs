@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::fields::{Unknown, is_present, or_missing, sorted};
-use super::{Key, LevelId, Timestamp};
+use super::{Fence, Key, LevelId, Occurrence, Timestamp};
 
 /// How the terms begin in JSON. Quotes in strings are escaped, so no text of a user looks like this.
 pub(super) const TERMS_START: &str = r#""terms":{"#;
@@ -69,6 +69,10 @@ pub struct OwnerInfo {
     /// Whether the key is only a resource for the request: a script acquires it, or a run needs it for `--also`.
     #[serde(rename = "resource", default, deserialize_with = "is_present", skip_serializing_if = "Not::not")]
     pub is_resource: bool,
+    /// The attempt whose command has this side lease.
+    #[serde(default, deserialize_with = "or_missing", serialize_with = "sorted")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runs_on: Option<Box<RunsOn>>,
     /// Whether the request is that of a scheduled run for the key of its job.
     #[serde(rename = "scheduled", default, deserialize_with = "is_present", skip_serializing_if = "Not::not")]
     pub is_scheduled: bool,
@@ -89,6 +93,18 @@ pub struct OwnerInfo {
 pub struct KeeperProcesses {
     pub(crate) keeper: String,
     pub(crate) guarded: String,
+    #[serde(flatten)]
+    pub(crate) unknown: Unknown,
+}
+
+/// An attempt of a job with `--overlap`, whose command goes on without the key of that job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunsOn {
+    pub(crate) job: Key,
+    /// The fence that the attempt had there.
+    pub(crate) attempt: Fence,
+    #[serde(flatten)]
+    pub(crate) occurrence: Occurrence,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
 }
@@ -255,6 +271,9 @@ pub struct HostReport {
     pub(crate) is_broken: bool,
     /// Whether it only waits for its running jobs.
     pub(crate) is_ending: bool,
+    /// The checksums of the names that have `%H`, before that is replaced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) own_jobs: Vec<u32>,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
 }
@@ -265,4 +284,7 @@ impl HostReport {
 
     /// How long the entry of a loop outlasts its last report.
     pub(crate) const TTL: Duration = Duration::from_mins(15);
+
+    /// The group of all loops that have jobs of their own, but no `DLOCK_HOSTS`. No crontab can give a group this name.
+    pub(crate) const NO_GROUP: &str = "%H";
 }

@@ -285,6 +285,19 @@ impl Tally {
         Some(tally)
     }
 
+    /// Returns the tally with the `failure` of a command that has run on, in place of the success at its release.
+    pub(super) fn with_late_failure(&self, released_at: Timestamp, failure: &Event) -> Self {
+        let mut tally = self.clone();
+        for period in Unit::ALL.map(|unit| unit.period_at(released_at)) {
+            let counts = tally.counts(period);
+            if counts.ok > 0 {
+                tally.periods.set(period, &Counts { ok: counts.ok - 1, ..counts }.to_string(), "");
+            }
+        }
+        tally.add(&Event { at: released_at, ..failure.clone() });
+        tally
+    }
+
     pub(super) fn add(&mut self, end: &Event) {
         for period in Unit::ALL.map(|unit| unit.period_at(end.at)) {
             let mut counts = self.counts(period);

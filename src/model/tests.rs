@@ -77,6 +77,7 @@ fn user_with_all_facts() -> OwnerInfo {
         checksum: 513,
         is_broken: true,
         is_ending: false,
+        own_jobs: Vec::new(),
         unknown: serde_json::Map::new(),
     };
     let processes =

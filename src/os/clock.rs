@@ -9,13 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::stat::futimens;
 use nix::sys::time::TimeSpec;
+use serde::{Deserialize, Serialize};
 
 use super::sys::read_proc;
 use super::time_source::since_boot;
 pub(crate) use super::time_source::{fill_random, sleep};
 
 /// A point in time of `CLOCK_BOOTTIME`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BootInstant(Duration);
 
 /// The safety margin for clocks that differ in speed: each deadline is earlier by 1/`DRIFT` of the TTL.

@@ -1,5 +1,7 @@
 //! The last step of a run: supervises the command until it ends, releases the keys, and returns the exit status.
 
+use std::sync::Arc;
+
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
@@ -7,13 +9,14 @@ use super::lease::acquire;
 use super::overlap::Overlap;
 use super::program;
 use super::report::{self, RunReport};
+use super::side_lease::SideTerms;
 use super::steps::{Run, Supervision};
 use crate::child::{Awaited, Outcome, Policy, StopReason, Supervisor, Work};
 use crate::codes::{MessageCode, log_error, log_warn};
-use crate::config::RunOptions;
+use crate::config::{RequestOptions, RunOptions};
 use crate::exit::{Code, ExitStatus};
 use crate::holder::LeaseSet;
-use crate::model::{CommandExit, Key};
+use crate::model::{CommandExit, Key, OwnerInfo, RunsOn};
 use crate::os::forced_exit;
 use crate::os::sys::{self, Status};
 use crate::view::messages;
@@ -21,23 +24,31 @@ use crate::view::messages;
 impl Run<'_> {
     /// Waits for the end of the command, and releases the keys.
     pub(crate) fn finish(mut self) -> ExitStatus {
-        let outcome = self.supervise();
+        let mut overlap = self.plan_overlap();
+        let outcome = self.supervise(&mut overlap);
         let plan = &self.plan.options;
         let Supervision { guardian, signals, .. } = &self.supervision;
         let fault = guardian.has_failed().then_some(Code::Os);
         self.report.was_stopped = signals.asks_for_end();
         let exit = command_exit(plan, &outcome, fault, self.report.was_stopped);
+        if let Some(overlap) = overlap {
+            overlap.finish(&plan.request.key, exit.as_ref(), self.report);
+        }
         // A success of the command only counts for the key that names it.
         let further_exit = exit.clone().map(|exit| CommandExit { also: true, ..exit });
         let main_exit = match &self.plan.job {
-            Some(job) => exit.map(|exit| job.mark(exit)),
-            None => exit,
+            Some(job) => exit.clone().map(|exit| job.mark(exit)),
+            None => exit.clone(),
         };
         // A second signal cuts a slow release short, unless later runs depend on it. The first leaves time for the report.
         if !main_exit.as_ref().is_some_and(CommandExit::must_be_recorded) {
             if signals.asks_for_end() { forced_exit::arm() } else { forced_exit::arm_for_second() }
         }
-        let exit_for = |key: &Key| if *key == plan.request.key { main_exit.clone() } else { further_exit.clone() };
+        let exit_for = |key: &Key| match key {
+            _ if *key == plan.request.key => main_exit.clone(),
+            _ if plan.also.contains(key) => further_exit.clone(),
+            _ => exit.clone(),
+        };
         self.supervision.set_exits(&exit_for);
         let lost = acquire::release_all(self.leases, &exit_for, outcome.verdict.is_some());
         match fault {
@@ -47,8 +58,7 @@ impl Run<'_> {
     }
 
     /// Forwards signals to the command, and stops it if a lease is lost. Returns when it has ended.
-    fn supervise(&mut self) -> Outcome {
-        let mut overlap = self.plan_overlap();
+    fn supervise(&mut self, overlap: &mut Option<Overlap>) -> Outcome {
         let plan = &self.plan.options;
         let Supervision { guardian, events, .. } = &mut self.supervision;
         let mut supervisor = Supervisor::new(guardian, self.leases.deadlines().clone());
@@ -71,13 +81,10 @@ impl Run<'_> {
                     plan.request.key
                 );
             }
-            if let Some(overlap) = &mut overlap {
+            if let Some(overlap) = overlap {
                 overlap.advance(&mut supervisor, &mut self.leases, events.sender(), self.report);
             }
         };
-        if let Some(overlap) = overlap {
-            overlap.finish(&plan.request.key, self.report);
-        }
         self.report.set_command_status(outcome.status);
         // The run fails if the background work that it has waited for was cut off.
         if let Some(number) = guardian.background_signal()
@@ -94,7 +101,18 @@ impl Run<'_> {
         if let Some(job) = &self.plan.job {
             success = job.mark(success);
         }
-        Some(Overlap::new(self.finding()?.occurrence, success, on_release))
+        let occurrence = self.finding()?.occurrence;
+        let RequestOptions { key, requester, limits, .. } = &self.plan.options.request;
+        let run = RunsOn { job: key.clone(), attempt: self.fence(), occurrence, unknown: serde_json::Map::new() };
+        let side = SideTerms {
+            store: Arc::clone(self.leases.store()),
+            ledger: self.supervision.ledger.clone(),
+            key: Key::of_side_leases(key),
+            ttl: self.leases[key].ttl(),
+            release: limits.release,
+            info: OwnerInfo { is_scheduled: false, runs_on: Some(Box::new(run)), ..requester.clone() },
+        };
+        Some(Overlap::new(occurrence, success, side, on_release))
     }
 }
 
@@ -122,8 +140,7 @@ fn stop_code(verdict: &StopReason) -> Code {
 /// Reports why the command is stopped, or that it goes on without one of its leases.
 fn announce(plan: &RunOptions, leases: &LeaseSet, verdict: &StopReason, report: &mut RunReport) {
     let lease = match verdict {
-        StopReason::Lost { lease, .. } => *lease,
-        StopReason::Revoked { lease, .. } => Some(*lease),
+        StopReason::Lost { lease, .. } | StopReason::Revoked { lease, .. } => *lease,
         StopReason::MaxRun => None,
     };
     let key = lease.and_then(|lease| leases.key_of(lease)).unwrap_or(&plan.request.key);

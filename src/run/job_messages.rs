@@ -53,7 +53,8 @@ impl JobMessages<'_> {
         let own = |time: fn(Occurrence) -> Timestamp| self.format(self.occurrence.map_or_default(time));
         match cause {
             Cause::Done { success, next } => format!(
-                "'{key}' has succeeded for the scheduled time {}, on {}; the job is due again at {}",
+                "'{key}' has {} for the scheduled time {}, on {}; the job is due again at {}",
+                if success.end.has_run_on() { "run on" } else { "succeeded" },
                 self.format(success.occurrence.time),
                 success.end.info,
                 self.format(next)

@@ -16,6 +16,7 @@ mod plan;
 mod pool;
 mod program;
 mod report;
+mod side_lease;
 mod steps;
 
 pub(crate) use self::plan::Plan;

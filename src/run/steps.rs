@@ -86,7 +86,9 @@ pub(crate) struct Supervision {
     pub(super) events: EventLoop,
     pub(super) limit: WaitLimit,
     /// What the guardian has to release after the end of dlock. A directory sees that end by itself, and needs no ledger.
-    ledger: Option<Arc<Ledger>>,
+    pub(super) ledger: Option<Arc<Ledger>>,
+    /// Returns whether the caller still wants the command to start.
+    pub(crate) may_start: Box<dyn Fn() -> bool>,
     began: BootInstant,
 }
 
@@ -182,7 +184,8 @@ impl Supervision {
             guardian.reap_orphans(&mut events);
             forced_exit::arm();
             let limit = WaitLimit::new(options.request.limits, BootInstant::now());
-            Ok(Self { guardian, signals: events.listen_to_signals_without_thread()?, events, limit, ledger, began })
+            let signals = events.listen_to_signals_without_thread()?;
+            Ok(Self { guardian, signals, events, limit, ledger, may_start: Box::new(|| true), began })
         });
         started.map_err(|error| ExitError::os("cannot start the guardian", &error))
     }
@@ -460,6 +463,9 @@ impl Supervision {
     fn check_signal_and_time(&self, request: &RequestOptions) -> Result<(), Stop> {
         if let Some(signal) = self.signals.signal() {
             return Err(Stop::Signal(signal));
+        }
+        if !(self.may_start)() {
+            return Err(Stop::Status(ExitStatus::OK));
         }
         if let Some(wait) = request.limits.wait
             && self.limit.is_missed(BootInstant::now())

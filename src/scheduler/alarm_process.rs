@@ -16,11 +16,10 @@ use nix::unistd::{Pid, setsid};
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text::{self, Sender, Text};
-use super::fork;
+use super::fork::{self, set_variables};
 use super::job_output::JobOutput;
 use super::jobs::{Job, Jobs};
-use super::notification::{HostsNotice, Notification, Subject};
-use super::runs::set_variables;
+use super::notification::{HostsNotice, Incident, IncidentKind, Notification, Subject};
 use crate::codes::log_error;
 use crate::config;
 use crate::connect::{change_each, retry};
@@ -95,7 +94,9 @@ pub(super) fn start(
             command: AlarmCommand::new(options.has_prefix),
         };
         let is_about_hosts = matches!(notification.subject, Subject::Hosts(_));
-        let is_shared = is_about_hosts || !notification.messages().is_empty();
+        let is_shared = is_about_hosts
+            || matches!(notification.subject, Subject::Incident(_))
+            || !notification.messages().is_empty();
         let shared = (options.may_log_in && is_shared).then(|| {
             log::set_max_level(log::LevelFilter::Error);
             fork::with_store(&jobs.settings, |store| sending.send_once(store))
@@ -150,7 +151,7 @@ impl<'a> Sending<'a> {
         }
         let lock = match &self.notification.subject {
             Subject::Group(_) => self.lock_of_group(),
-            Subject::Hosts(notice) => notice.lock.clone(),
+            Subject::Hosts(HostsNotice { lock, .. }) | Subject::Incident(Incident { lock, .. }) => lock.clone(),
             _ => Key::of_alarm(self.job.key.as_str().as_bytes()),
         };
         let request = hidden_request(new_id()?, effective_ttl(TTL, store), WaitMode::None);
@@ -179,8 +180,10 @@ impl<'a> Sending<'a> {
 
     /// Sends the messages that the records still call for, and notes them there.
     fn send_unless_sent(&mut self, store: &dyn Store) -> Result<Delivery, StoreError> {
-        if let Subject::Hosts(notice) = &self.notification.subject {
-            return self.send_about_hosts(store, notice);
+        match &self.notification.subject {
+            Subject::Hosts(notice) => return self.send_about_hosts(store, notice),
+            Subject::Incident(incident) => return self.send_about_incident(store, incident),
+            _ => {}
         }
         // Another host may be half-way through the marks of a group that has this job.
         if matches!(self.notification.subject, Subject::Job(Message::Alarm(alarm)) if alarm.is_unstarted)
@@ -222,6 +225,21 @@ impl<'a> Sending<'a> {
         Ok(delivery)
     }
 
+    /// Sends the alarm about an incident unless the record of its lock has one, and notes it there.
+    fn send_about_incident(&mut self, store: &dyn Store, incident: &Incident) -> Result<Delivery, StoreError> {
+        let keys = [incident.lock.clone()];
+        let (mut records, clocks) = retry(&self.jobs.settings, store, || fork::read_records(store, &keys))?;
+        let now = clocks.store;
+        if records.remove(0).is_ok_and(|record| Shortage::stored(&record, now).is_after(incident.since)) {
+            return Ok(Delivery::Needless);
+        }
+        let delivery = self.send(Review::default());
+        if matches!(delivery, Delivery::Sent { .. }) {
+            self.note(store, &[(incident.lock.clone(), Sent::of_alarm_at(now, false))]);
+        }
+        Ok(delivery)
+    }
+
     /// Raises the marks of the messages that were `sent`.
     fn note(&self, store: &dyn Store, sent: &[(Key, Sent)]) {
         let results = change_each(&self.jobs.settings, store, sent, &|key, sent| {
@@ -237,11 +255,14 @@ impl<'a> Sending<'a> {
         for keys in self.notification.keys.chunks(fork::KEYS_AT_ONCE) {
             let (records, clocks) = retry(&self.jobs.settings, store, || fork::read_records(store, keys))?;
             review.at = Some(clocks.store);
-            for (record, (index, message)) in records.iter().zip(&mut messages) {
-                let Ok(record) = record else { continue };
+            let jobs = keys.iter().zip(&records).filter_map(|(key, record)| Some((*self.by_key.get(key)?, record)));
+            let sides = fork::read_side_leases(store, jobs);
+            for (record, (index, message)) in records.into_iter().zip(&mut messages) {
+                let Ok(mut record) = record else { continue };
+                sides.get(&record.key).inspect(|side| record.join(side));
                 let Some(alarm) = self.by_key.get(&record.key).and_then(|job| job.alarm.as_ref()) else { continue };
-                let job = JobState::of(record, clocks.store).with_grace(alarm.rule.grace);
-                if !message.is_needed(job, self.is_retry) {
+                let job = JobState::of(&record, clocks.store).with_grace(alarm.rule.grace);
+                if !message.is_needed(job) {
                     review.needless.insert(index);
                 }
                 if matches!(message, Message::Alarm(_)) && message.has_succeeded(job) {
@@ -354,6 +375,10 @@ fn prepare(jobs: &Jobs, job: &Job, notification: &Notification, text: &Text) -> 
         Subject::Job(message) => (job.key.to_string(), job.timetable().calendar.format(message.time())),
         // The recovery may come from another host than the alarm.
         Subject::Hosts(notice) => (format!("dlock@{}", notice.group), String::new()),
+        Subject::Incident(Incident { kind: IncidentKind::Silence(host), .. }) => {
+            (format!("dlock@{host}"), String::new())
+        }
+        Subject::Incident(_) => (job.key.to_string(), String::new()),
         _ => (format!("dlock@{}", config::info(None, None).host), String::new()),
     };
     set_variables(&mut command, jobs.settings.for_command());

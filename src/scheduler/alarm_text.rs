@@ -15,8 +15,9 @@ use crate::cli::args;
 use crate::config;
 use crate::job::{
     Alarm, Attempt, Calendar, HostGroup, HostState, HostsMessageKind, JobState, Message, Reason, SHORTAGE_GRACE, Sent,
+    SilentLoop,
 };
-use crate::model::{Fence, Key, OwnerInfo};
+use crate::model::{Event, Fence, Key, OwnerInfo, Timestamp};
 use crate::output;
 use crate::view::history::outcome_of;
 use crate::view::hosts::headcount;
@@ -27,6 +28,7 @@ use crate::view::messages::{self, MAX_NAMES, names, quote};
 pub(super) const MAX_OUTPUT: usize = 4 << 10;
 
 /// The loop that sends an alarm.
+#[derive(Clone)]
 pub(super) struct Sender {
     host: String,
     user: String,
@@ -93,17 +95,26 @@ pub(super) fn of_message(job: &Job, state: JobState, message: Message) -> Text {
 fn of_alarm(job: &Job, state: JobState, alarm: Alarm) -> Text {
     let key = &job.key;
     let calendar = &job.timetable().calendar;
+    let results = if alarm.is_past { state.results() } else { Vec::new() };
+    let past_failure = results.into_iter().find(|end| Some(end.fence) == alarm.failure);
     let why = match alarm.reason {
         Reason::Attempts => "no attempt is left",
         Reason::Window => "it is too late for a start",
         Reason::Grace => "its grace is over",
         Reason::Running => "its attempt still runs",
+        Reason::RanOn => "its command had run on without its key",
     };
     let mut lines = vec![format!("'{key}' has no success for {}, and {why}.", calendar.format(alarm.time))];
     if alarm.due < alarm.time {
         lines.push(format!("It has had no success since it was due at {}.", calendar.format(alarm.due)));
     }
-    lines.extend(attempts(state, calendar, alarm));
+    match past_failure {
+        Some(end) => lines.push(failure("Its last attempt", end, state, calendar)),
+        None => lines.extend(attempts(state, calendar, alarm)),
+    }
+    if alarm.reason == Reason::RanOn {
+        return Text::new(&format!("'{key}' has failed"), &lines.join("\n"));
+    }
     if alarm.is_reminder {
         lines.push("This is a reminder. The next one comes in a week.".into());
     }
@@ -118,12 +129,7 @@ fn attempts(state: JobState, calendar: &Calendar, alarm: Alarm) -> Vec<String> {
         None => "An earlier attempt".into(),
     };
     let mut lines = Vec::new();
-    if let Some(end) = state.due_failure() {
-        let took = end.duration_of_run().map_or_default(|took| format!(" after {}", messages::span(took)));
-        let began = calendar.format(end.began());
-        let how = outcome_of(state.record, end);
-        lines.push(format!("{} began on {} at {began}, and has failed{took}: {how}.", name(end.fence), end.info.host));
-    }
+    lines.extend(state.due_failure().map(|end| failure(&name(end.fence), end, state, calendar)));
     if let Some(success) = state.success().filter(|success| alarm.is_unstarted && success.end.at >= alarm.due) {
         lines.push(format!("Its run for an earlier time went on until {}.", calendar.format(success.end.at)));
     }
@@ -145,6 +151,13 @@ fn attempts(state: JobState, calendar: &Calendar, alarm: Alarm) -> Vec<String> {
         _ => {}
     }
     lines
+}
+
+/// Returns the line about the `end` of the attempt with this `name`.
+fn failure(name: &str, end: &Event, state: JobState, calendar: &Calendar) -> String {
+    let took = end.duration_of_run().map_or_default(|took| format!(" after {}", messages::span(took)));
+    let began = calendar.format(end.began());
+    format!("{name} began on {} at {began}, and has failed{took}: {}.", end.info.host, outcome_of(state.record, end))
 }
 
 fn of_recovery(job: &Job, state: JobState, sent: Sent) -> Text {
@@ -199,6 +212,9 @@ impl Sender {
         } else {
             String::new()
         };
+        if reason == Reason::RanOn {
+            return plain(&format!("To run it again, as {user} on {host}: {command} --run {key} --again"));
+        }
         plain(&format!(
             "{stop}To run it again, as {user} on {host}: {command} --run {key}\n\
              To give it up until its next time, with DLOCK_STORE as for the crontab: dlock dismiss {key}"
@@ -226,6 +242,19 @@ impl Sender {
             keys.join(" ")
         ));
         Text::new(&summary, &lines.join("\n"))
+    }
+
+    /// Returns the text about a job that another crontab has had, too, `since` a scheduled time.
+    pub(super) fn of_conflict(&self, job: &Job, since: Timestamp) -> Text {
+        let summary = format!("two crontabs have a job '{}'", job.key);
+        let facts = format!(
+            "{summary}, with different programs or directories. One of them is on {}.\n\
+             Since {}, each time has got only one of the two commands. 'dlock history' shows their hosts.\n\
+             Give each job a name of its own, or each crontab its own 'prefix' in the URL of the store.",
+            self.host,
+            job.timetable().calendar.format(since)
+        );
+        Text::new(&summary, &facts)
     }
 
     /// Returns the text about a store that has failed for `span`.
@@ -341,4 +370,18 @@ pub(super) fn of_hosts(group: &HostGroup, kind: HostsMessageKind) -> Text {
     lines.push(format!("To list the hosts, with DLOCK_STORE as for the crontab: dlock hosts {word}"));
     let still = if kind == HostsMessageKind::Reminder { "still " } else { "" };
     Text::new(&format!("'{name}' {still}has only {}", headcount(group)), &lines.join("\n"))
+}
+
+/// Returns the text about a silent loop, whose own jobs have these `keys`.
+pub(super) fn of_silence(SilentLoop { host, last_report, .. }: &SilentLoop, keys: &[Key]) -> Text {
+    let summary = format!("dlock cron on {host} has fallen silent");
+    let words: Vec<String> = keys.iter().take(MAX_NAMES).map(|key| quote(key.as_str())).collect();
+    let facts = format!(
+        "{summary}. Its last report was at {}.\nJobs that no other host runs: {}\n\
+         Start dlock cron there. If the host is gone for good, with DLOCK_STORE as for the crontab: dlock forget {}",
+        messages::local_time(*last_report),
+        names(keys),
+        words.join(" ")
+    );
+    Text::new(&summary, &facts)
 }

@@ -6,7 +6,7 @@ use std::io;
 use nix::unistd::dup2_stdin;
 
 use super::file::CrontabFile;
-use super::job_process::Order;
+use super::job_process::{Order, tell_of_release};
 use super::jobs::{Job, Jobs, Purpose};
 use super::reader;
 use crate::cli::args;
@@ -16,7 +16,7 @@ use crate::config;
 use crate::exit::{ExitError, ExitStatus};
 use crate::job::Source;
 use crate::model::SkipReason;
-use crate::output::{self, Level, tell};
+use crate::output::{self, Level};
 use crate::run;
 use crate::run::lease::stop::Stop;
 
@@ -45,8 +45,8 @@ pub(crate) fn run(file: &CrontabFile, name: &str, again: bool, global: &args::Gl
         let mut plan = Order { source: Source::ByHand, ..Order::new(&jobs, job) }.plan(args, settings, report)?;
         plan.repeats = again;
         if job.overlaps() {
-            let message = format!("'{}' runs on without its key", job.key);
-            plan.overlap = Some(Box::new(move || tell(MessageCode::JobRunsOn, &message)));
+            let name = job.key.to_string();
+            plan.overlap = Some(Box::new(move |failure| tell_of_release(&name, failure)));
         }
         plan.has_store_of_crontab =
             jobs.overrides.names_store() && global.store.is_none() && global.store_file.is_none();

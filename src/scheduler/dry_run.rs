@@ -5,9 +5,9 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
+use super::fault::about_record;
 use super::file::CrontabFile;
 use super::jobs::{ALARM, HostsLine, Job, Jobs, RECOVERY};
-use super::outage::about_record;
 use super::reader::{self, Reading};
 use super::{advice, fork, user_column};
 use crate::child::Program;

@@ -1,9 +1,11 @@
 //! What all children of the loop share: each is a fork that works with the data of the loop, opens the store anew, and sends its
 //! results over a channel.
 
-use std::ffi::CStr;
+use std::collections::BTreeMap;
+use std::ffi::{CStr, OsString};
+use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
-use std::{fmt, io};
+use std::process::Command;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::prctl;
@@ -12,13 +14,14 @@ use nix::unistd::{ForkResult, Pid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::jobs::Job;
+use crate::codes::log_info;
 use crate::config::settings::Settings;
 use crate::connect::open;
 use crate::exit::{Code, ExitError, ExitStatus, catch_bugs};
 use crate::holder::host_time;
 use crate::job::Clocks;
 use crate::model::{Key, Record};
-use crate::os::clock::BootInstant;
 use crate::os::{channel, signal, sys};
 use crate::store::{Cx, ErrorKind, OpenMode, Store, StoreError};
 
@@ -29,20 +32,7 @@ pub(super) const SIGNALS: [Signal; 7] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUS
 pub(super) struct Child {
     pub(super) pid: Pid,
     /// The channel, until the child has closed it.
-    channel: Option<OwnedFd>,
-}
-
-/// Why a child has sent no message.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum NoAnswer {
-    Died,
-    Stuck,
-}
-
-impl fmt::Display for NoAnswer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::Died { "its process has died" } else { "its process was stuck" })
-    }
+    pub(super) channel: Option<OwnedFd>,
 }
 
 /// The loop, as a child sees it.
@@ -113,24 +103,19 @@ impl Child {
         message
     }
 
-    /// Returns the only message of a child, or why there is none. Returns `None` while the child works, up to its `deadline`.
-    pub(super) fn outcome<T: DeserializeOwned>(&mut self, deadline: BootInstant) -> Option<Result<T, NoAnswer>> {
-        if let Some(message) = self.receive() {
-            return Some(Ok(message));
-        }
-        if self.channel.is_none() {
-            return Some(Err(NoAnswer::Died));
-        }
-        deadline.left().is_zero().then(|| {
-            self.kill();
-            Err(NoAnswer::Stuck)
-        })
+    /// Sends a signal. The loop has not waited for this child yet, so the id is still its own.
+    pub(super) fn signal(&self, signal: Signal) {
+        let _ = sys::kill(self.pid, signal as i32);
     }
+}
 
-    pub(super) fn kill(&mut self) {
-        self.channel = None;
-        // The loop has not waited for this child yet, so the id is still its own.
-        let _ = sys::kill(self.pid, nix::libc::SIGKILL);
+/// Gives a command these variables, and removes those without a value.
+pub(super) fn set_variables(command: &mut Command, variables: impl Iterator<Item = (String, Option<OsString>)>) {
+    for (name, value) in variables {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
     }
 }
 
@@ -192,4 +177,28 @@ pub(super) fn read_records(
         |(key, record): (&Key, Result<Option<Record>, _>)| Ok(record?.unwrap_or_else(|| Record::new(key.clone())));
     let clocks = Clocks { host: host_time(), store: now, grain: store.connections().clock_grain() };
     Ok((keys.iter().zip(records).map(or_new).collect(), clocks))
+}
+
+/// Returns the records of the side leases of those `jobs` that may have any, by the keys of the jobs.
+///
+/// A record that cannot be read only delays an alarm until the next poll.
+pub(super) fn read_side_leases<'a>(
+    store: &dyn Store,
+    jobs: impl Iterator<Item = (&'a Job, &'a Result<Record, StoreError>)>,
+) -> BTreeMap<Key, Record> {
+    let may_have_any = |job: &Job, record: &Record| job.alarm.is_some() && (job.overlaps() || record.has_run_on());
+    let jobs = jobs.filter(|(job, record)| record.as_ref().is_ok_and(|record| may_have_any(job, record)));
+    let (names, keys): (Vec<Key>, Vec<Key>) =
+        jobs.map(|(job, _)| (job.key.clone(), Key::of_side_leases(&job.key))).unzip();
+    let mut sides = BTreeMap::new();
+    if keys.is_empty() {
+        return sides;
+    }
+    for (name, side) in names.into_iter().zip(store.inspect_all(&keys).unwrap_or_else(|error| vec![Err(error)])) {
+        match side {
+            Ok(side) => sides.extend(side.map(|side| (name, side))),
+            Err(error) => log_info!(Retry, "cannot read the commands of '{name}' that have run on: {error}"),
+        }
+    }
+    sides
 }

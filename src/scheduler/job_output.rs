@@ -37,6 +37,9 @@ const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How many bytes are kept. That is more than an alarm has, so that a secret at its start is still whole, and can be hidden.
 const KEPT: usize = MAX_OUTPUT * 3 / 2;
 
+/// The end of what a command has written to both streams so far.
+pub(super) type Tail = Arc<Mutex<Vec<u8>>>;
+
 /// Both output streams of a command.
 pub(super) struct JobOutput {
     /// The streams that have no thread yet.
@@ -47,15 +50,14 @@ pub(super) struct JobOutput {
     /// Each of these is disconnected once all threads have got that far.
     flushed: Receiver<()>,
     drained: Receiver<()>,
-    /// The end of both streams.
-    tail: Arc<Mutex<Vec<u8>>>,
+    tail: Tail,
 }
 
 /// Copies one stream.
 struct Copier {
     /// Without a name, the bytes are passed on as they are.
     name: Option<String>,
-    tail: Arc<Mutex<Vec<u8>>>,
+    tail: Tail,
     input: PipeReader,
     output: File,
     /// This is closed when the job has ended.
@@ -136,9 +138,8 @@ impl JobOutput {
         let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
     }
 
-    /// Returns the end of what the command has written.
-    pub(super) fn tail(&self) -> Vec<u8> {
-        lock(&self.tail).clone()
+    pub(super) fn tail(&self) -> Tail {
+        Arc::clone(&self.tail)
     }
 
     /// Passes the output on until no process has the pipes any more.

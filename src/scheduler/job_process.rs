@@ -16,14 +16,15 @@ use log::LevelFilter;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
-use nix::unistd::{dup2_stdin, setsid};
+use nix::unistd::{Pid, dup2_stdin, setsid};
 use serde::{Deserialize, Serialize};
 
 use super::alarm_text;
-use super::fork::check_store;
-use super::job_output::JobOutput;
-use super::jobs::{Job, Jobs, Purpose};
-use super::outage::Fault;
+use super::fault::Fault;
+use super::fork::{self, check_store, set_variables};
+use super::job_output::{JobOutput, Tail};
+use super::jobs::{Job, Jobs, OF_JOB, Purpose};
+use super::moment::Moment;
 use crate::cli::args;
 use crate::codes::{MessageCode, log_error};
 use crate::config;
@@ -33,8 +34,9 @@ use crate::holder::host_time;
 use crate::job::{Finding, Source};
 use crate::model::Fence;
 use crate::os::clock::BootInstant;
+use crate::os::mutex::lock;
 use crate::os::{channel, forced_exit};
-use crate::output::{self, tell};
+use crate::output::{self, Level, tell};
 use crate::run::lease::stop::Stop;
 use crate::run::{self, Plan, Run, RunReport, Supervision};
 use crate::view::messages;
@@ -57,6 +59,8 @@ pub(super) struct Order {
     pub(super) source: Source,
     /// The finding for which the loop has started the run.
     pub(super) look: Option<Finding>,
+    /// From this moment on, the process starts no command. The loop no longer waits for it then.
+    pub(super) start_by: Option<Moment>,
     pub(super) overlaps: bool,
     pub(super) has_prefix: bool,
     pub(super) has_alarm: bool,
@@ -72,9 +76,10 @@ pub(super) struct Halt;
 pub(super) enum News {
     /// The command starts, unless the loop has sent [`Halt`] already.
     Starting,
-    Found(Finding),
-    /// The attempt has ended as a success, and the command goes on without its key.
-    RanOn,
+    /// The command runs, as the attempt with this fence.
+    Started(Finding, Fence),
+    /// The attempt has ended, and the command goes on without its key. After a failure, only its background work does.
+    RanOn(AttemptResult),
     /// The keys are released and the output is passed on. The process only lives on for a daemon that the command has left.
     Ended {
         finding: Option<Finding>,
@@ -88,18 +93,15 @@ pub(super) enum News {
 #[derive(Serialize, Deserialize)]
 pub(super) enum AttemptResult {
     Succeeded,
-    Failed {
-        fence: Fence,
-        /// The end of its output, as an alarm shows it.
-        output: String,
-    },
+    /// It has this end of its output, as an alarm shows it.
+    Failed(String),
 }
 
 struct JobProcess {
     channel: Rc<OwnedFd>,
     output: Option<JobOutput>,
-    /// When the command has started, and with which fence.
-    started: Option<(BootInstant, Fence)>,
+    /// When the command has started.
+    started: Option<BootInstant>,
     /// The words about its scheduled time, such as ` for 2027-01-04T03:00:00Z`.
     attempt: String,
 }
@@ -110,10 +112,11 @@ impl Order {
         let store = jobs.settings.store.value.identity();
         Self {
             store,
-            zone: job.zone.clone(),
+            zone: job.followed_zone().map(String::from).or_else(|| job.zone.clone()),
             variables,
             source: job.line.source.clone(),
             look: None,
+            start_by: None,
             overlaps: job.overlaps(),
             has_prefix: false,
             has_alarm: job.alarm.is_some(),
@@ -133,6 +136,28 @@ impl Order {
         let variables = self.variables.into_iter().map(|(name, value)| (name, Some(value)));
         let variables = variables.chain([(MARKER.into(), None)]).collect();
         Plan::of_crontab(args, settings, variables, self.source, self.look, report)
+    }
+}
+
+/// Starts the process for a `job`, and sends it the `order`.
+pub(super) fn start(jobs: &Jobs, job: &Job, order: &Order, global: &args::Global) -> io::Result<fork::Child> {
+    let (channel, other_end) = channel::pair()?;
+    let mut command = send(&channel, job, global)?;
+    channel::send(&channel, order, &[])?;
+    set_variables(&mut command, jobs.settings.for_dlock());
+    command.envs(jobs.variables_of(job).into_iter().filter(|(name, _)| OF_JOB.contains(name)));
+    // The loop waits for all its children in one place, because it may be process 1.
+    let pid = Pid::from_raw(command.stdin(other_end).spawn()?.id().cast_signed());
+    Ok(fork::Child { pid, channel: Some(channel) })
+}
+
+/// Logs that a job has released its key under `--overlap`. `failure` is the exit code of a command that has failed before.
+pub(super) fn tell_of_release(name: &str, failure: Option<i32>) {
+    match failure {
+        Some(code) => {
+            log_error!(JobFailed, "'{name}' has failed: exit {code}; its background work runs on without its key")
+        }
+        None => tell(MessageCode::JobRunsOn, &format!("'{name}' runs on without its key")),
     }
 }
 
@@ -160,7 +185,7 @@ pub(crate) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStat
     if let (Err(error), None) = (&result, &fault) {
         log::error!(code = MessageCode::from(error.code); "'{key}' has not started: {:#}", error.error);
     }
-    let attempt = process.started.map(|(started, fence)| {
+    let attempt = process.started.map(|started| {
         let took = messages::span(BootInstant::now().since(started));
         process.output.iter_mut().for_each(JobOutput::flush);
         // Several commands of the job may run at once.
@@ -171,11 +196,15 @@ pub(crate) fn run_job(args: args::Run, global: &args::Global) -> Result<ExitStat
             return AttemptResult::Succeeded;
         };
         log_error!(JobFailed, "'{key}' has failed after {took}: {how}{which}");
-        let output = process.output.as_ref().map_or_default(|output| alarm_text::of_output(&output.tail()));
-        AttemptResult::Failed { fence, output }
+        failed(process.output.as_ref().map(JobOutput::tail).as_ref())
     });
     process.end(finding, attempt, fault);
     Ok(ExitStatus::OK)
+}
+
+/// Returns the result of a command that has failed with this end of its output.
+fn failed(tail: Option<&Tail>) -> AttemptResult {
+    AttemptResult::Failed(tail.map_or_default(|tail| alarm_text::of_output(&lock(tail))))
 }
 
 impl JobProcess {
@@ -198,7 +227,7 @@ impl JobProcess {
         order: Order,
         report: &mut RunReport,
     ) -> Result<ExitStatus, Stop> {
-        let Order { overlaps, has_prefix, has_alarm, is_quiet, .. } = order;
+        let Order { start_by, overlaps, has_prefix, has_alarm, is_quiet, .. } = order;
         let name = args.key.to_string_lossy().into_owned();
         let mut plan = order.plan(args, Settings::from_args(global)?, report)?;
         let mut supervision = if has_prefix || has_alarm {
@@ -210,13 +239,15 @@ impl JobProcess {
             Supervision::start(&plan)?
         };
         supervision.stop_on(STOP_SIGNAL);
+        supervision.may_start = Box::new(move || start_by.is_none_or(|deadline| !Moment::now().has_reached(deadline)));
         if overlaps {
             let channel = Rc::clone(&self.channel);
-            let message = format!("'{name}' runs on without its key");
-            plan.overlap = Some(Box::new(move || {
+            let (name, tail) = (name.clone(), self.output.as_ref().map(JobOutput::tail));
+            plan.overlap = Some(Box::new(move |failure| {
+                let result = failure.map_or(AttemptResult::Succeeded, |_| failed(tail.as_ref()));
                 // A loop that has died needs no news.
-                let _ = channel::send(&channel, &News::RanOn, &[]);
-                tell(MessageCode::JobRunsOn, &message);
+                let _ = channel::send(&channel, &News::RanOn(result), &[]);
+                tell_of_release(&name, failure);
             }));
         }
         let mut run = Run::open_with(plan, supervision, report)?;
@@ -228,8 +259,10 @@ impl JobProcess {
             log::set_max_level(log::max_level().max(LevelFilter::Warn));
         }
         run.step(Run::start)?;
-        self.started = Some((BootInstant::now(), run.fence()));
-        self.tell_loop(run.finding());
+        self.started = Some(BootInstant::now());
+        if let Some(finding) = run.finding() {
+            let _ = self.send(&News::Started(finding, run.fence()));
+        }
         self.attempt = run.describe_attempt();
         tell(MessageCode::JobStarted, &format!("'{name}' has started{}", self.attempt));
         self.output.iter_mut().for_each(JobOutput::begin);
@@ -253,16 +286,10 @@ impl JobProcess {
         channel::send(&self.channel, news, &[])
     }
 
-    fn tell_loop(&self, finding: Option<Finding>) {
-        if let Some(finding) = finding {
-            let _ = self.send(&News::Found(finding));
-        }
-    }
-
     /// Tells the loop of the end, and passes on the output of the processes that the command has left behind.
     fn end(self, finding: Option<Finding>, attempt: Option<AttemptResult>, fault: Option<Fault>) {
         if self.send(&News::Ended { finding, attempt, fault: fault.clone() }).is_err() {
-            fault.inspect(|fault| fault.report(""));
+            fault.inspect(|fault| output::print_always(Level::Error, fault.code(), &fault.message));
         }
         drop(self.channel);
         if let Some(output) = self.output {
@@ -285,7 +312,7 @@ const MARKER: &str = "DLOCK_CRON_CHANNEL";
 const SHORTEST_WORD: usize = 3;
 
 /// Sends the arguments as the first message of a `channel`. Returns the command of the process that reads them from its stdin.
-pub(super) fn send(channel: &OwnedFd, job: &Job, global: &args::Global) -> io::Result<Command> {
+fn send(channel: &OwnedFd, job: &Job, global: &args::Global) -> io::Result<Command> {
     let arguments = job.arguments(Purpose::Loop(global));
     // A command may be too long for a message.
     let mut file = File::from(memfd_create(c"arguments", MFdFlags::MFD_CLOEXEC)?);

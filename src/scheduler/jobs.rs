@@ -11,10 +11,11 @@ use crate::cli::parser::GivenOption;
 use crate::config::settings::Settings;
 use crate::config::{self, CRON_TZ, Overrides};
 use crate::crontab::{Entry, Remark, Variable, variables_above};
-use crate::job::{AlarmRule, Line, Rule, Timetable, programs};
+use crate::job::{AlarmRule, Line, Rule, Timetable, Zone, programs};
 use crate::model::Key;
 
 /// The jobs of a crontab, with their store.
+#[derive(Clone)]
 pub(super) struct Jobs {
     pub(super) settings: Settings,
     pub(super) overrides: Overrides,
@@ -26,10 +27,11 @@ pub(super) struct Jobs {
 }
 
 /// A job of a crontab.
+#[derive(Clone)]
 pub(super) struct Job {
     pub(super) key: Key,
-    /// Whether its name has `%H`, so that each host has a job of its own.
-    pub(super) is_per_host: bool,
+    /// Its name as the file has it, if that has `%H`. Each host then has a job of its own.
+    pub(super) per_host: Option<String>,
     /// The keys of `--also`.
     pub(super) also: Vec<Key>,
     /// The number of its line.
@@ -39,15 +41,19 @@ pub(super) struct Job {
     pub(super) command: [OsString; 3],
     /// The file of `--report`.
     pub(super) report: Option<OsString>,
-    /// The name of the zone, unless that is the local one.
+    /// The zone of this host, if the file names none for the line. The calendar of the line may have the zone of another host.
+    pub(super) own_zone: Option<Zone>,
+    /// The name that `CRON_TZ` or the config file has for the zone.
     pub(super) zone: Option<String>,
     pub(super) line: Line,
     /// How long an alarm waits for the success of an attempt that has expired.
     pub(super) late_success_wait: Duration,
+    pub(super) store_timeout: Duration,
     pub(super) alarm: Option<JobAlarm>,
 }
 
 /// What the loop does if a job is overdue. The commands are texts for the job's shell.
+#[derive(Clone)]
 pub(super) struct JobAlarm {
     pub(super) command: OsString,
     pub(super) recovery: Option<OsString>,
@@ -143,6 +149,30 @@ impl Job {
         self.key != other.key && (has_key(&self.key) || self.also.iter().any(has_key))
     }
 
+    /// Returns the zone of another host, if the job follows that.
+    pub(super) fn followed_zone(&self) -> Option<Zone> {
+        let calendar = &self.timetable().calendar;
+        (self.own_zone.as_ref()?.name != calendar.zone()).then(|| calendar.clone().into_zone())
+    }
+
+    /// Moves the times of the job to another zone, or with `None` back to that of this host.
+    pub(super) fn follow(&mut self, zone: Option<Zone>) {
+        if let Rule::Scheduled(timetable) = &mut self.line.rule {
+            timetable.calendar = timetable.calendar.clone().with(None, zone.or_else(|| self.own_zone.clone()));
+        }
+    }
+
+    /// Returns the checksum by which a report names the job, if each host has its own, and it has an alarm.
+    pub(super) fn checksum_in_report(&self) -> Option<u32> {
+        self.alarm.as_ref().and(self.per_host.as_ref()).map(|name| crc32fast::hash(name.as_bytes()))
+    }
+
+    /// Returns for how long a run of the loop may take until its command starts.
+    pub(super) fn time_to_start(&self) -> Duration {
+        let wait = if self.options.replaces { WAIT_TO_REPLACE } else { Duration::ZERO };
+        self.store_timeout.saturating_mul(2).saturating_add(TIME_FOR_REQUESTS + wait)
+    }
+
     pub(super) fn timetable(&self) -> &Timetable {
         match &self.line.rule {
             Rule::Scheduled(timetable) => timetable,
@@ -154,15 +184,19 @@ impl Job {
 // The options of a job, and the arguments of `dlock run` that follow from them.
 
 /// How long a run with `--replace` waits for the holders that it has asked to end. The next minute has a new run.
-const WAIT_TO_REPLACE: &str = "45s";
+const WAIT_TO_REPLACE: Duration = Duration::from_secs(45);
+
+/// How long the requests of a run may take together on a slow store, without their retries.
+const TIME_FOR_REQUESTS: Duration = Duration::from_secs(60);
 
 /// The options of a job, with their values as the user has typed them.
+#[derive(Clone)]
 pub(super) struct JobOptions {
     schedule: String,
     attempts: String,
     start_within: Option<String>,
     retry_after: String,
-    store_timeout: Option<String>,
+    pub(super) store_timeout: Option<String>,
     pub(super) replaces: bool,
     /// `dlock run` lacks these three options.
     pub(super) overlaps: bool,
@@ -236,7 +270,7 @@ impl JobOptions {
         if self.replaces {
             words.push("--replace".into());
         }
-        // A wait for background work would let a command that has failed run on, which counts as a success.
+        // A daemon that the command has started would run on for ever, and each deploy would wait for it.
         if self.overlaps && self.others.iter().all(|option| option.name != "wait-for-background") {
             words.push("--close".into());
         }
@@ -253,7 +287,7 @@ impl JobOptions {
             Purpose::Loop(global) => {
                 words.push("--cron".into());
                 if self.replaces {
-                    words.push(format!("--wait={WAIT_TO_REPLACE}"));
+                    words.push(format!("--wait={}s", WAIT_TO_REPLACE.as_secs()));
                 }
                 if global.verbose {
                     words.push("--verbose".into());
@@ -289,6 +323,7 @@ pub(super) const OF_JOB: [&str; 2] = ["DLOCK_NOTE", "DLOCK_OWNER"];
 // Reads the line `DLOCK_HOSTS=GROUP NUMBER` of a crontab, and computes the checksum by which its hosts are compared.
 
 /// What a crontab says about the hosts that run it.
+#[derive(Clone)]
 pub(super) struct HostsLine {
     pub(super) group: Key,
     pub(super) minimum: u32,

@@ -4,10 +4,10 @@ use std::ffi::OsStr;
 use std::mem::discriminant;
 
 use super::alarm_text::Text;
+use super::fault::FaultKind;
 use super::jobs::{Job, Jobs};
-use super::outage::FaultKind;
 use crate::job::{HostsMessage, Message, Sequel};
-use crate::model::Key;
+use crate::model::{Key, Timestamp};
 
 /// An alarm, or the recovery that follows it.
 #[derive(Clone)]
@@ -26,6 +26,7 @@ pub(super) enum Subject {
     /// Many jobs that no host has started. Each key has its message.
     Group(Vec<Message>),
     Hosts(HostsNotice),
+    Incident(Incident),
     Store(FaultKind),
     Loss,
     File,
@@ -38,6 +39,23 @@ pub(super) struct HostsNotice {
     pub(super) group: Key,
     pub(super) lock: Key,
     pub(super) message: HostsMessage,
+}
+
+/// A fault that gets one alarm from any host, and no recovery.
+#[derive(Clone)]
+pub(super) struct Incident {
+    /// The lock for the alarm. Its record tells whether an alarm has come `since` the fault has begun.
+    pub(super) lock: Key,
+    pub(super) since: Timestamp,
+    pub(super) kind: IncidentKind,
+}
+
+#[derive(Clone)]
+pub(super) enum IncidentKind {
+    /// The loop on this host has fallen silent.
+    Silence(String),
+    /// Two crontabs have the job.
+    Conflict,
 }
 
 impl Notification {
@@ -54,7 +72,8 @@ impl Notification {
     pub(super) const fn reason(&self) -> &'static str {
         match self.subject {
             Subject::Job(_) | Subject::Group(_) => "overdue",
-            Subject::Hosts(_) => "hosts",
+            Subject::Hosts(_) | Subject::Incident(Incident { kind: IncidentKind::Silence(_), .. }) => "hosts",
+            Subject::Incident(_) => "conflict",
             Subject::Store(_) => "store",
             Subject::Loss => "lost",
             Subject::File => "file",
@@ -69,6 +88,8 @@ impl Notification {
             Subject::Job(_) => format!("the {noun} for '{}'", self.keys[0]),
             Subject::Group(_) => format!("the {noun} for a group of jobs"),
             Subject::Hosts(notice) => format!("the {noun} about the hosts of '{}'", notice.group),
+            Subject::Incident(Incident { kind: IncidentKind::Silence(host), .. }) => format!("the {noun} about {host}"),
+            Subject::Incident(_) => format!("the {noun} about the name '{}'", self.keys[0]),
             Subject::Store(_) | Subject::Loss => format!("the {noun} about the store"),
             Subject::File => format!("the {noun} about the crontab"),
             Subject::Test => format!("the {noun}"),
@@ -101,6 +122,9 @@ impl Notification {
 
     /// Returns whether both are about the same job, or the same kind of fault of the same first job.
     pub(super) fn has_subject_of(&self, other: &Self) -> bool {
+        if let (Subject::Incident(own), Subject::Incident(other)) = (&self.subject, &other.subject) {
+            return own.lock == other.lock;
+        }
         discriminant(&self.subject) == discriminant(&other.subject) && self.keys[0] == other.keys[0]
     }
 }

@@ -7,98 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{io, thread};
 
-use serde::{Deserialize, Serialize};
-
-use super::alarm_text::{self, Text};
-use super::fork::{self, KEYS_AT_ONCE, Parent, read_records, with_store};
+use super::fault::{Fault, about_record};
+use super::fork::{self, KEYS_AT_ONCE, Parent, read_records, read_side_leases, with_store};
+use super::inspection::{Answer, Facts, Health, Inspection, ProbeRequest, Question};
 use super::jobs::{Job, Jobs};
-use super::outage::{Fault, about_record};
 use crate::codes::{MessageCode, log_error, log_info};
 use crate::connect::retry;
 use crate::exit::ExitError;
 use crate::holder::REQUEST_TIMEOUT;
-use crate::job::{Agenda, Clocks, Finding, JobState, Look, Notice, Poll, Polled, Poller, Repairs};
-use crate::model::{HostTime, Key, MarkName, Record, RefusedRun, Schedule, SkipReason};
+use crate::job::{Clocks, JobState, Look, Notice};
+use crate::model::{Key, Record, RefusedRun, Schedule, SkipReason};
 use crate::os::clock::jitter;
 use crate::output::{self, Level, tell};
 use crate::store::{Cx, Edit, ErrorKind, Store, StoreError};
-
-/// A job for a probe.
-pub(super) struct Question<'a> {
-    pub(super) job: &'a Job,
-    /// This is `None` if the job needs only a poll.
-    pub(super) agenda: Option<Agenda>,
-    pub(super) poller: Poller,
-    /// Whether the last look or run had an error. The probe then tries a write, too, so that not each run fails at that.
-    pub(super) had_fault: bool,
-}
-
-/// How the loop has been doing.
-#[derive(Clone, Copy)]
-pub(super) struct Health {
-    /// Whether no probe has opened the store yet, and printed the warnings about it.
-    pub(super) is_first: bool,
-    /// Whether the store is known to fail, so that a retry would only delay the answer.
-    pub(super) is_outage: bool,
-    /// Whether the store has refused the last login.
-    pub(super) was_refused: bool,
-}
-
-/// What a record means for its job, before the writes.
-struct Inspection<'a> {
-    question: &'a Question<'a>,
-    look: Option<Look>,
-    /// The schedule that the record had.
-    stored: Option<Box<Schedule>>,
-    repairs: Repairs,
-    /// A host that runs another command under the name of the job.
-    namesake: Option<String>,
-    report: Report,
-}
-
-/// The result of a poll, with the text of its message.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Report {
-    pub(super) poll: Poll,
-    pub(super) text: Option<Text>,
-}
-
-/// The answer for a job.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Found {
-    pub(super) key: Key,
-    pub(super) finding: Option<Finding>,
-    /// If the job gets a run, this is the last moment for that.
-    pub(super) ask_by: Option<HostTime>,
-    pub(super) report: Report,
-}
-
-/// A message of a probe.
-#[derive(Serialize, Deserialize)]
-pub(super) enum Answer {
-    /// The store has accepted the login, and answers.
-    Connected,
-    Found(Box<Found>),
-    /// The record of this job cannot be read or written.
-    Failed {
-        key: Key,
-        fault: Fault,
-    },
-    /// Whether the job would still get a run. This follows [`ProbeRequest::ReadAgain`].
-    StillDue {
-        key: Key,
-        asks: bool,
-    },
-    /// The probe has read all records once, or has given up. A fault holds for all jobs that have had no message.
-    Finished(Option<Fault>),
-}
-
-/// A message of the loop.
-#[derive(Serialize, Deserialize)]
-pub(super) enum ProbeRequest {
-    ReadAgain(Vec<Key>),
-    End,
-}
 
 /// The work of a probe.
 #[derive(Clone, Copy)]
@@ -147,16 +68,28 @@ impl<'a> Reading<'a> {
         }
         let mut postponed = Vec::new();
         for part in questions.chunks(KEYS_AT_ONCE) {
-            let keys: Vec<Key> = part.iter().map(|question| question.job.key.clone()).collect();
+            let of_part: Vec<&Job> = part.iter().map(|question| &jobs.all[question.index]).collect();
+            let keys: Vec<Key> = of_part.iter().map(|job| job.key.clone()).collect();
             let read = || read_records(store, &keys);
             let (records, clocks) = if health.is_outage { read()? } else { retry(&jobs.settings, store, read)? };
             log::set_max_level(level);
             parent.send(&Answer::Connected);
-            let paused = paused_keys(store, part, &records, clocks);
-            for (question, record) in part.iter().zip(records) {
-                let key = &question.job.key;
-                match record.map(|record| Inspection::of(question, record, clocks, &paused, store, jobs)) {
-                    Ok(inspection) if inspection.is_urgent() => parent.send(&inspection.conclude()),
+            let paused = paused_keys(store, &of_part, &records, clocks);
+            let mut sides = read_side_leases(store, of_part.iter().copied().zip(&records));
+            for ((question, job), record) in part.iter().zip(of_part).zip(records) {
+                let key = &job.key;
+                let inspect = |record| {
+                    // After an error, the planned run reports it.
+                    let others_wait = &|| are_waiting(store, job, jobs).unwrap_or(true);
+                    let has_paused_key = job.also.iter().any(|key| paused.contains(key));
+                    question.inspect(
+                        job,
+                        Facts { record, side: sides.remove(key), clocks, has_paused_key, others_wait },
+                        health,
+                    )
+                };
+                match record.map(inspect) {
+                    Ok(inspection) if inspection.is_urgent() => parent.send(&conclude(inspection)),
                     Ok(inspection) => postponed.push(inspection),
                     Err(error) => {
                         parent.send(&Answer::Failed { key: key.clone(), fault: Fault::of_record(key, error) });
@@ -175,11 +108,11 @@ impl<'a> Reading<'a> {
         while let Some(ProbeRequest::ReadAgain(keys)) = self.parent.receive() {
             let found = read_records(self.store, &keys).ok();
             for (index, key) in keys.into_iter().enumerate() {
-                let look = found.as_ref().and_then(|(records, clocks)| {
-                    let Question { job, agenda, .. } = questions.iter().find(|question| question.job.key == key)?;
-                    agenda.as_ref()?.look(&job.line, records[index].as_ref().ok()?, *clocks)
+                let asks = found.as_ref().and_then(|(records, clocks)| {
+                    let question = questions.iter().find(|question| self.jobs.all[question.index].key == key)?;
+                    Some(question.still_asks(&self.jobs.all[question.index], records[index].as_ref().ok()?, *clocks))
                 });
-                self.parent.send(&Answer::StillDue { key, asks: look.is_none_or(|look| look.asks) });
+                self.parent.send(&Answer::StillDue { key, asks: asks.unwrap_or(true) });
             }
         }
     }
@@ -188,15 +121,15 @@ impl<'a> Reading<'a> {
     fn write_all(self, mut postponed: Vec<Inspection>) {
         let Self { store, parent, .. } = self;
         // With a random order, no job is always behind one whose write fails.
-        postponed.sort_by_cached_key(|it| (it.ask_by().is_none(), jitter(REQUEST_TIMEOUT)));
+        postponed.sort_by_cached_key(|it| (!it.asks(), jitter(REQUEST_TIMEOUT)));
         // After a write has got no answer, all further writes to that server would take as long to fail.
         let mut failures: BTreeMap<Option<String>, StoreError> = BTreeMap::new();
         let mut refusing = BTreeSet::new();
         for inspection in postponed {
-            let key = &inspection.question.job.key;
+            let key = &inspection.job.key;
             let server = store.connections().shard_of(key);
-            match failures.get(&server).cloned().map_or_else(|| inspection.write(store), Err) {
-                Ok(()) => parent.send(&inspection.conclude()),
+            match failures.get(&server).cloned().map_or_else(|| write(&inspection, store), Err) {
+                Ok(()) => parent.send(&conclude(inspection)),
                 Err(error) => {
                     // One refusal may be about its key. A second one is rather about the server, and costs a connection.
                     if error.is_temporary() || error.is_denied() && !refusing.insert(server.clone()) {
@@ -214,12 +147,12 @@ impl<'a> Reading<'a> {
 /// A key that cannot be read counts as not paused. A needless alarm does less harm than none.
 fn paused_keys(
     store: &dyn Store,
-    questions: &[Question],
+    jobs: &[&Job],
     records: &[Result<Record, StoreError>],
     clocks: Clocks,
 ) -> BTreeSet<Key> {
     let mut keys = BTreeSet::new();
-    for (Question { job, .. }, record) in questions.iter().zip(records) {
+    for (job, record) in jobs.iter().zip(records) {
         let Ok(record) = record else { continue };
         if job.alarm.is_some() && JobState::of(record, clocks.store).due().is_some_and(|due| due <= clocks.store) {
             keys.extend(job.also.iter().cloned());
@@ -227,9 +160,8 @@ fn paused_keys(
     }
     // A server that has just failed would delay the jobs of all other servers once more.
     let server_of = |key: &Key| store.connections().shard_of(key);
-    let failed =
-        questions.iter().zip(records).filter(|(_, record)| record.as_ref().is_err_and(StoreError::is_temporary));
-    let silent: BTreeSet<String> = failed.filter_map(|(question, _)| server_of(&question.job.key)).collect();
+    let failed = jobs.iter().zip(records).filter(|(_, record)| record.as_ref().is_err_and(StoreError::is_temporary));
+    let silent: BTreeSet<String> = failed.filter_map(|(job, _)| server_of(&job.key)).collect();
     keys.retain(|key| server_of(key).is_none_or(|server| !silent.contains(&server)));
     if keys.is_empty() {
         return keys;
@@ -238,69 +170,22 @@ fn paused_keys(
     records.filter(|record| record.pauses().next().is_some()).map(|record| record.key).collect()
 }
 
-impl<'a> Inspection<'a> {
-    fn of(
-        question: &'a Question,
-        mut record: Record,
-        clocks: Clocks,
-        paused: &BTreeSet<Key>,
-        store: &dyn Store,
-        jobs: &Jobs,
-    ) -> Self {
-        let Question { job, agenda, mut poller, .. } = *question;
-        let namesake = poller.find_namesake(&job.line, JobState::of(&record, clocks.store)).map(String::from);
-        let mut look = agenda.and_then(|agenda| agenda.look(&job.line, &record, clocks));
-        if let Some(look) = &mut look {
-            // After an error, the planned run reports it.
-            look.give_way_if(|| are_waiting(store, job, jobs).unwrap_or(true));
-        }
-        let stored = record.schedule.clone();
-        let has_paused_key = job.also.iter().any(|key| paused.contains(key));
-        let polled = Polled { line: &job.line, rule: job.alarm_rule(), clocks, look: look.as_ref(), has_paused_key };
-        let (poll, repairs) = poller.poll(polled, &mut record);
-        let text =
-            poll.message.map(|message| alarm_text::of_message(job, JobState::of(&record, clocks.store), message));
-        Self { question, look, stored, repairs, namesake, report: Report { poll, text } }
+/// Makes the writes of an inspection.
+fn write(inspection: &Inspection, store: &dyn Store) -> Result<(), StoreError> {
+    let key = &inspection.job.key;
+    for edit in &inspection.writes {
+        let cx = if matches!(edit, Edit::SetSchedule(_)) { Cx::default() } else { Cx::within(REQUEST_TIMEOUT) };
+        store.edit(cx, key, edit)?;
     }
+    Ok(())
+}
 
-    /// Returns the last moment for the run of the job, or `None` if it gets no run.
-    fn ask_by(&self) -> Option<HostTime> {
-        self.look.as_ref().filter(|look| look.asks).map(|look| look.ask_by)
-    }
-
-    /// Returns whether the answer needs no write, and is that of a poll or starts a run.
-    fn is_urgent(&self) -> bool {
-        let has_write = self.repairs.schedule.is_some() || self.repairs.dismissal.is_some() || self.question.had_fault;
-        !has_write && self.look.as_ref().is_none_or(|look| look.asks)
-    }
-
-    fn write(&self, store: &dyn Store) -> Result<(), StoreError> {
-        let key = &self.question.job.key;
-        if let Some(schedule) = &self.repairs.schedule {
-            store.edit(Cx::default(), key, &Edit::SetSchedule(schedule.clone()))?;
-        }
-        if let Some(dismissal) = &self.repairs.dismissal {
-            store.edit(Cx::within(REQUEST_TIMEOUT), key, &Edit::NoteJob(dismissal.clone()))?;
-        }
-        let needs_trial = self.question.had_fault && self.repairs.schedule.is_none();
-        let trial = needs_trial.then(|| MarkName::WriteTest.at(store.now().micros()));
-        if let Some(mark) = self.look.as_ref().and_then(|look| look.mark.clone()).or(trial) {
-            store.edit(Cx::within(REQUEST_TIMEOUT), key, &Edit::mark(mark))?;
-        }
-        Ok(())
-    }
-
-    /// Logs what was found besides the work, and returns the answer.
-    fn conclude(self) -> Answer {
-        let ask_by = self.ask_by();
-        let Self { question: Question { job, .. }, look, stored, repairs, namesake, report } = self;
-        namesake.inspect(|host| log_namesake(job, host));
-        if let Some(replaced) = stored.filter(|_| repairs.schedule.is_some()) {
-            log_change(job, &replaced, look.as_ref());
-        }
-        look.as_ref().inspect(|look| log_look(job, look));
-        Answer::Found(Box::new(Found { key: job.key.clone(), finding: look.map(|look| look.finding), ask_by, report }))
-    }
+/// Logs what an inspection has found besides the work, and returns its answer.
+fn conclude(Inspection { job, look, replaced, namesake, answer, .. }: Inspection) -> Answer {
+    namesake.inspect(|host| log_namesake(job, host));
+    replaced.inspect(|replaced| log_change(job, replaced, look.as_ref()));
+    look.inspect(|look| log_look(job, look));
+    answer
 }
 
 // Logs what a look has found besides its work: a changed schedule, another job of the same name, and the times that get no run.
@@ -326,7 +211,7 @@ fn log_change(job: &Job, stored: &Schedule, look: Option<&Look>) {
     tell(MessageCode::OtherSchedule, &message);
 }
 
-/// Logs that a `host` has run another command under the name of a job. No alarm tells of that, so `-q` does not hide it.
+/// Logs that a `host` has run another command under the name of a job. The alarm comes only after a day, so `-q` does not hide it.
 fn log_namesake(job: &Job, host: &str) {
     let message = format!(
         "'{}' has run on {host} with another program or directory, and each time gets only one of the two commands; \

@@ -262,6 +262,7 @@ impl<'a> Reader<'a> {
 
         let mut settings = self.settings.clone();
         let named_zone = self.variables.get(CRON_TZ).and_then(|zone| config::zone_of_crontab(&zone.to_string_lossy()));
+        let names_zone = named_zone.is_some() || run.time_zone.is_some();
         settings.time_zone = named_zone.or(settings.time_zone);
         let rule = config::job_rule(&run, &settings).map_err(words)?.expect("the line has a schedule");
         self.lints.check_job(entry, &run, config::lints::of_run(&run, Some(&rule), self.global, &settings));
@@ -270,6 +271,12 @@ impl<'a> Reader<'a> {
         self.lints.check_retries(entry, &rule, retry_after);
         let mut resolved = RunOptions::from_args(run, &settings).map_err(words)?;
         resolved.request.requester.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
+        let own_zone = match &rule {
+            Rule::Scheduled(timetable) if !names_zone => Some(timetable.calendar.clone().into_zone()),
+            _ => None,
+        };
+        let store_timeout =
+            options.store_timeout.as_deref().map(|text| config::parse_duration("--store-timeout", text));
         let line = Line {
             rule,
             info: resolved.request.requester.clone(),
@@ -286,15 +293,17 @@ impl<'a> Reader<'a> {
         let zone = settings.time_zone.map(|zone| zone.value);
         Ok(Job {
             key,
-            is_per_host: entry.words[0].contains("%H"),
+            per_host: entry.words[0].contains("%H").then(|| entry.words[0].clone()),
             also: resolved.also,
             number: entry.line,
             options,
             command,
             report,
+            own_zone,
             zone,
             line,
             late_success_wait: late_success_wait(resolved.request.ttl),
+            store_timeout: store_timeout.transpose().map_err(words)?.unwrap_or(settings.store_timeout.value),
             alarm,
         })
     }

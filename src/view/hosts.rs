@@ -8,7 +8,7 @@ use super::json::time;
 use super::key_filter::KeyFilter;
 use super::messages;
 use crate::job::{HostEntry, HostGroup, HostState};
-use crate::model::{Record, Timestamp};
+use crate::model::{HostReport, Record, Timestamp};
 use crate::output::{self, Column, Narrowing, Stream, Table, Terminal};
 
 const COLUMNS: [Column; 6] = [
@@ -89,7 +89,8 @@ pub(crate) fn group_json(group: &HostGroup) -> Value {
 
 /// Returns the group of a record, if a `filter` would select a key with the name of that group.
 pub(crate) fn selected(record: &Record, filter: &KeyFilter, now: Timestamp) -> Option<HostGroup> {
-    HostGroup::of(record, now).filter(|group| filter.includes(&group.name))
+    HostGroup::of(record, now)
+        .filter(|group| group.name.as_str() != HostReport::NO_GROUP && filter.includes(&group.name))
 }
 
 /// Returns the number of live hosts with their minimum, say `2 of 3 hosts`.

@@ -73,7 +73,7 @@ pub(crate) fn table(records: &[Record], now: Timestamp) -> Option<Table> {
         let Some(schedule) = &record.schedule else { continue };
         let job = JobState::of(record, now);
         let cell = |time: Option<Timestamp>| time.map_or_else(|| "-".into(), messages::local_time);
-        let success = cell(job.success().map(|success| success.end.at));
+        let success = cell(job.finished_success().map(|success| success.end.at));
         let next = cell(job.due());
         let row = [record.key.to_string(), success, next, schedule.expression.clone(), schedule.zone.clone()];
         table.get_or_insert_with(|| Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys()).push(row);

@@ -64,7 +64,7 @@ pub(crate) fn key_json(record: &Record, now: Timestamp) -> Value {
 /// Returns the schedule of a key with the state of its job, or `None` if it has no schedule.
 pub(crate) fn schedule_json(job: JobState) -> Option<Value> {
     let schedule = job.schedule()?;
-    let success = job.success().map(|Success { end, occurrence }| {
+    let success = job.finished_success().map(|Success { end, occurrence }| {
         let mut object = json!({ "scheduled": time(occurrence.time), "at": time(end.at) });
         add(&mut object, &info(&end.info));
         object
@@ -129,6 +129,9 @@ pub(crate) fn hold_json(hold: &Holder, now: Timestamp) -> Value {
     }
     if hold.info.is_unfinished_pause {
         object["unfinished"] = true.into();
+    }
+    if hold.info.runs_on.is_some() {
+        object["runs_on"] = true.into();
     }
     object
 }

@@ -1,6 +1,6 @@
 //! Selects keys and reads their records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::scan::{Reader, Scan};
 use crate::codes::log_warn_if_new;
@@ -85,14 +85,60 @@ impl KeyFilter {
         mut keep: impl FnMut(Record) -> Option<T>,
     ) -> Result<ReadResult<T>, StoreError> {
         let mut kept = Vec::new();
-        let gaps = self.visit(reader, scope, &mut |record| {
+        let mut keep = |record: Record, kept: &mut Vec<(Key, T)>| {
             let key = record.key.clone();
             kept.extend(keep(record).map(|part| (key, part)));
+        };
+        let mut jobs = Vec::new();
+        // A list of the keys in use has the side leases of a job, but not its own record.
+        let mut unlisted = BTreeSet::new();
+        let mut gaps = self.visit(reader, scope, &mut |record| {
+            if reader.has_side_leases && record.key.has_only_entries() {
+                let runs = record.holders.iter().filter_map(|holder| holder.info.runs_on.as_ref());
+                unlisted.extend(runs.map(|run| run.job.clone()).filter(|job| self.includes(job)));
+            }
+            if reader.has_side_leases && self.may_have_side_leases(&record) {
+                jobs.push(record);
+            } else if reader.has_host_groups || !record.key.has_only_entries() || self.includes(&record.key) {
+                keep(record, &mut kept);
+            }
         })?;
-        if !matches!(self, Self::Named(_)) {
-            kept.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        for key in kept.iter().map(|(key, _)| key).chain(jobs.iter().map(|job| &job.key)) {
+            unlisted.remove(key);
+        }
+        jobs.extend(self.collect(self.inspect(reader, &Vec::from_iter(unlisted))?, &mut gaps)?);
+        self.join_side_leases(reader, &mut jobs, &mut gaps)?;
+        jobs.into_iter().for_each(|job| keep(job, &mut kept));
+        match self {
+            Self::Named(names) => kept.sort_by_cached_key(|(key, _)| names.iter().position(|name| name == key)),
+            _ => kept.sort_unstable_by(|(one, _), (other, _)| one.cmp(other)),
         }
         Ok(ReadResult { records: kept.into_iter().map(|(_, part)| part).collect(), gaps })
+    }
+
+    /// Returns whether to read the side leases of a record. Later runs may have pushed the release of a command out of it.
+    fn may_have_side_leases(&self, record: &Record) -> bool {
+        let is_named = || match self {
+            Self::Named(names) | Self::NamedOrMatching { names, .. } => names.contains(&record.key),
+            Self::Matching(patterns) => patterns.iter().any(|pattern| pattern == record.key.as_str()),
+            Self::Awaited(_) | Self::Every { .. } => false,
+        };
+        record.has_run_on() || record.schedule.as_ref().is_some_and(|it| it.crontab.is_some()) && is_named()
+    }
+
+    fn join_side_leases(&self, reader: Reader, jobs: &mut [Record], gaps: &mut Gaps) -> Result<(), StoreError> {
+        let keys: Vec<Key> = jobs.iter().map(|job| Key::of_side_leases(&job.key)).collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let sides = self.collect(reader.inspect_some(&keys)?, gaps)?;
+        let sides: BTreeMap<&Key, &Record> = sides.iter().map(|side| (&side.key, side)).collect();
+        for (job, key) in jobs.iter_mut().zip(&keys) {
+            if let Some(side) = sides.get(key) {
+                job.join(side);
+            }
+        }
+        Ok(())
     }
 
     /// Reads the named keys, and lists the store only if there is a pattern.
@@ -127,7 +173,8 @@ impl KeyFilter {
         };
         // The pauses of the names come with the list, which saves a request.
         let is_for_names = |key: &Key| *key == Key::pauses() && self.shows_listed_pauses();
-        let is_needed = |key: &Key| is_wanted(key) || is_for_names(key) || reader.has_host_groups && key.is_of_hosts();
+        let wants_entries = reader.has_host_groups || reader.has_side_leases;
+        let is_needed = |key: &Key| is_wanted(key) || is_for_names(key) || wants_entries && key.has_only_entries();
         let (mut scan, mut pauses) = (Scan::new(reader, scope, &is_needed), Ok(None));
         while let Some(mut batch) = scan.next_batch()? {
             batch.extract_if(.., |(key, _)| is_for_names(key)).for_each(|(_, record)| pauses = record);

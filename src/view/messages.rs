@@ -90,6 +90,9 @@ pub(crate) fn taken(key: &Key, holders: &[Holder], waiting: usize, now: Timestam
     let others = others(holders);
     let since = span(now.since(first.granted_at));
     let terms = terms(&first.info).map_or_else(String::new, |terms| format!(" [{terms}]"));
+    if first.info.runs_on.is_some() {
+        return format!("the command of '{key}' has run on as {}{others} for {since}", first.info.with_note());
+    }
     format!("'{key}' is held by {}{terms}{others} for {since}", first.info.with_note())
 }
 
@@ -140,6 +143,7 @@ pub(crate) fn hold_state(hold: &Holder) -> String {
         _ if hold.pause.is_some() => "paused".into(),
         (true, _) => "cooling".into(),
         (_, true) => "revoked".into(),
+        _ if hold.info.runs_on.is_some() => "runs on".into(),
         _ => hold.mode.to_string(),
     }
 }

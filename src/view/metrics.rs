@@ -196,7 +196,7 @@ pub(crate) fn print(reader: Reader, filter: &KeyFilter, grace: Option<Duration>)
     let store = reader.store;
     let mut groups = Vec::new();
     let to_row = |record: Record| {
-        if record.key.is_of_hosts() {
+        if record.key.has_only_entries() {
             groups.extend(hosts::selected(&record, filter, store.now()));
             return None;
         }

@@ -22,6 +22,8 @@ pub(crate) struct Reader<'a> {
     needs_all_parts: bool,
     /// Whether a list also yields the hidden keys of the groups of hosts.
     pub(super) has_host_groups: bool,
+    /// Whether the record of a job comes with its side leases; see [`Record::join`](crate::model::Record::join).
+    pub(super) has_side_leases: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -32,7 +34,14 @@ impl<'a> Reader<'a> {
 
     /// Returns a reader for a caller that has its own way to retry.
     pub(crate) fn without_retry(store: &'a dyn Store) -> Self {
-        Self { store, cx: Cx::default(), timeout: None, needs_all_parts: false, has_host_groups: false }
+        Self {
+            store,
+            cx: Cx::default(),
+            timeout: None,
+            needs_all_parts: false,
+            has_host_groups: false,
+            has_side_leases: false,
+        }
     }
 
     pub(super) fn in_context(self, cx: Cx<'a>) -> Self {
@@ -47,6 +56,11 @@ impl<'a> Reader<'a> {
     /// Returns a reader whose lists also yield the records of all groups of hosts.
     pub(crate) fn with_host_groups(self) -> Self {
         Self { has_host_groups: true, ..self }
+    }
+
+    /// Returns a reader that joins the record of each job with that of its side leases.
+    pub(crate) fn with_side_leases(self) -> Self {
+        Self { has_side_leases: true, ..self }
     }
 
     pub(crate) fn retry<T>(self, mut request: impl FnMut() -> Result<T, StoreError>) -> Result<T, StoreError> {

@@ -73,6 +73,7 @@ const FOLDERS_WITHOUT_CIRCLES: &[&str] = &[
     "run",
     "run/lease",
     "scheduler",
+    "scheduler/machine",
     "store/api",
     "store/engine",
     "store/net",

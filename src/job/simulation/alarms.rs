@@ -153,7 +153,8 @@ impl Watching {
         let line = &self.script.line("own");
         let store = &mut self.script.store;
         let clocks = store.clocks(0);
-        let polled = Polled { line, rule: Some(self.rule), clocks, look: None, has_paused_key: false };
+        let polled =
+            Polled { line, rule: Some(self.rule), clocks, look: None, has_paused_key: false, is_ending: false };
         let (poll, _) = self.poller.begin(true, clocks.host).poll(polled, &mut store.record);
         let Some(message) = self.poller.learn(poll) else { return };
         let word = match message {

@@ -7,27 +7,27 @@ use proptest::test_runner::{RngAlgorithm, TestRng};
 
 /// The source of all choices.
 #[derive(Clone)]
-pub(super) struct Dice(TestRng);
+pub(crate) struct Dice(TestRng);
 
 impl Dice {
-    pub(super) fn new(seed: u64, month: u64) -> Self {
+    pub(crate) fn new(seed: u64, month: u64) -> Self {
         let seed = [seed.to_le_bytes(), month.to_le_bytes()].concat().repeat(2);
         Self(TestRng::from_seed(RngAlgorithm::ChaCha, &seed))
     }
 
-    pub(super) fn below(&mut self, limit: u32) -> u32 {
+    pub(crate) fn below(&mut self, limit: u32) -> u32 {
         self.0.next_u32() % limit
     }
 
-    pub(super) fn one_in(&mut self, count: u32) -> bool {
+    pub(crate) fn one_in(&mut self, count: u32) -> bool {
         self.below(count) == 0
     }
 
-    pub(super) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.0.next_u32() as usize % choices.len()]
     }
 
-    pub(super) fn up_to(&mut self, longest: Duration) -> Duration {
+    pub(crate) fn up_to(&mut self, longest: Duration) -> Duration {
         longest * self.below(100_000) / 100_000
     }
 }

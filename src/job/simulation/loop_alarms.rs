@@ -35,7 +35,7 @@ impl Watcher {
             log.seen.push((now, self.host, due));
         }
         if let Some(message) = self.poller.learn(poll) {
-            assert!(message.is_needed(job, false), "the poll and the process of an alarm disagree\n{month}");
+            assert!(message.is_needed(job), "the poll and the process of an alarm disagree\n{month}");
             match message {
                 Message::Alarm(alarm) => log.alarms.push(Raised { at: now, alarm, was_overdue: job.is_overdue() }),
                 Message::Recovery(_) => log.recoveries.push(now),

@@ -322,6 +322,7 @@ impl<'a> Loops<'a> {
                 clocks: self.store.clocks(ahead),
                 look: look.as_ref(),
                 has_paused_key: false,
+                is_ending: false,
             };
             let (has_stored, is_lost) = watcher.poll(polled, self.month, &mut self.store, &mut self.log);
             if has_stored {

@@ -1,9 +1,10 @@
 //! A property test of the rules of a job: it lives through generated months, without processes and without a store.
 //!
-//! In the months of `fleet`, cron starts `dlock run` on each host. In the months of `loops`, the hosts run `dlock cron`.
+//! In the months of `fleet`, cron starts `dlock run` on each host. In the months of `loops`, the hosts follow the rules of
+//! `dlock cron` without any delay. `src/scheduler/simulation/` runs the loop itself, with slow and faulty children.
 
 mod alarms;
-mod dice;
+pub(crate) mod dice;
 mod edits;
 mod fleet;
 mod looks;
@@ -18,7 +19,7 @@ mod loops;
 mod month;
 mod overdue;
 mod properties;
-mod run;
+pub(crate) mod run;
 pub(super) mod script;
 mod times;
 mod views;

@@ -13,23 +13,23 @@ use crate::model::{
 };
 
 /// A store with the record of one job.
-pub(super) struct Store {
-    pub(super) record: Record,
-    pub(super) now: Timestamp,
+pub(crate) struct Store {
+    pub(crate) record: Record,
+    pub(crate) now: Timestamp,
     last_lease: u128,
 }
 
 /// What the last check of a run has found.
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     /// The scheduled time. It is `None` if the clock of the host is far ahead.
-    pub(super) occurrence: Option<Occurrence>,
-    pub(super) finding: Option<Finding>,
-    pub(super) result: Ending,
+    pub(crate) occurrence: Option<Occurrence>,
+    pub(crate) finding: Option<Finding>,
+    pub(crate) result: Ending,
 }
 
 /// How the steps of a run have ended.
 #[derive(Clone, Copy)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// The attempt is recorded, and the run holds the key.
     Started {
         lease: LeaseId,
@@ -47,30 +47,34 @@ pub(super) enum Ending {
 }
 
 /// What a check tells its run to do.
-enum Step {
+pub(crate) enum Step {
     Acquire,
     Start(Box<Start>),
     Stop,
 }
 
 impl Store {
-    pub(super) fn new(now: Timestamp) -> Self {
-        Self { record: Record::new(Key::parse("job").expect("a key")), now, last_lease: 0 }
+    pub(crate) fn new(now: Timestamp) -> Self {
+        Self::of(Key::parse("job").expect("a key"), now)
+    }
+
+    pub(crate) fn of(key: Key, now: Timestamp) -> Self {
+        Self { record: Record::new(key), now, last_lease: 0 }
     }
 
     /// Lets the time pass, so that leases expire.
-    pub(super) fn advance(&mut self, moment: Timestamp) {
+    pub(crate) fn advance(&mut self, moment: Timestamp) {
         self.now = moment;
         let empty = Record::new(self.record.key.clone());
         self.record = mem::replace(&mut self.record, empty).seen(&moment);
     }
 
     /// Returns the clocks of a host that is this many microseconds `ahead`.
-    pub(super) const fn clocks(&self, ahead: i64) -> Clocks {
+    pub(crate) const fn clocks(&self, ahead: i64) -> Clocks {
         Clocks { host: HostTime::showing(self.now.moved(ahead)), store: self.now, grain: Duration::ZERO }
     }
 
-    fn new_lease(&mut self) -> LeaseId {
+    pub(crate) fn new_lease(&mut self) -> LeaseId {
         self.last_lease += 1;
         LeaseId::new(self.last_lease.to_le_bytes())
     }
@@ -131,7 +135,7 @@ impl Store {
     }
 
     /// Decides, and carries out the writes. The outcome holds if the run takes no further step.
-    fn check(
+    pub(crate) fn check(
         &mut self,
         line: &Line,
         ahead: i64,
@@ -193,11 +197,11 @@ pub(super) fn line(host: String, calendar: &Calendar, limits: Limits) -> Line {
 }
 
 /// Returns the end of a command that has run for this `occurrence`.
-pub(super) fn exit(code: i32, occurrence: Occurrence) -> CommandExit {
+pub(crate) fn exit(code: i32, occurrence: Occurrence) -> CommandExit {
     CommandExit { exit: Some(code), once_per: true, scheduled: Some(occurrence.into()), ..CommandExit::default() }
 }
 
-fn request(lease: LeaseId, info: &OwnerInfo, ttl: Duration) -> AcquireRequest {
+pub(crate) fn request(lease: LeaseId, info: &OwnerInfo, ttl: Duration) -> AcquireRequest {
     AcquireRequest {
         lease,
         level: lease,

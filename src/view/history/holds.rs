@@ -127,6 +127,7 @@ impl<'a> HoldHistory<'a> {
             return match (self.hold, revoked_by) {
                 (Some(_), _) if cooling => "cooling".into(),
                 (Some(_), Some(stop)) => format!("being {stop}"),
+                (Some(hold), None) if hold.info.runs_on.is_some() => "runs on".into(),
                 (Some(_), None) => "held".into(),
                 (None, Some(stop)) => stop,
                 // A newer version of dlock wrote an event of an unknown kind.

@@ -75,7 +75,7 @@ impl<'a> Search<'a> {
         let mut unmatched = self.patterns.to_vec();
         let mut groups = Vec::new();
         let ReadResult { records: mut rows, gaps } = filter.fold(self.reader, Scope::All, |record| {
-            if record.key.is_of_hosts() {
+            if record.key.has_only_entries() {
                 groups.extend(hosts::selected(&record, &filter, store.now()));
                 return None;
             }
@@ -185,6 +185,7 @@ pub(super) const fn word(standing: Standing) -> &'static str {
     match standing {
         Standing::Overdue => "overdue",
         Standing::Failed => "failed",
+        Standing::Conflict => "conflict",
         Standing::Skipped => "skipped",
         Standing::Paused => "paused",
         Standing::Due => "due",
@@ -198,7 +199,7 @@ pub(super) const fn word(standing: Standing) -> &'static str {
 /// Returns the activity whose colour a state has.
 pub(super) const fn colour_of(standing: Standing) -> Activity {
     match standing {
-        Standing::Overdue | Standing::Failed => Activity::Failed,
+        Standing::Overdue | Standing::Failed | Standing::Conflict => Activity::Failed,
         Standing::Paused => Activity::Paused,
         Standing::Skipped => Activity::Refused,
         Standing::Due => Activity::Waiting,

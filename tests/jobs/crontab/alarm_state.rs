@@ -6,6 +6,7 @@ use nix::sys::signal::Signal::SIGHUP;
 
 use super::alarm::{ALARM, alarms, assert_has, await_alarm, pass, write_with_alarm};
 use super::{HOLD, Hosts, Loop, due_job, starts, write, write_as};
+use crate::support::schema::assert_schema;
 use crate::support::wall_clock::WallClock;
 use crate::support::{Store, wait_for};
 
@@ -299,4 +300,115 @@ fn an_edited_store_gives_a_true_alarm_and_its_end_a_recovery(store: &Store) {
     write(store, &file(store.url()));
     running.signal(SIGHUP);
     assert_has(&await_alarm(store, 2), &["over: file dlock@", " has loaded its crontab again|"]);
+}
+
+#[test(quick(file), calm)]
+fn a_replaced_run_gets_its_alarm_although_the_next_one_succeeds_at_once(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let job = |number| {
+        format!(
+            "# dlock: k{number} --replace\n0,1 3 * * * [ -e $DLOCK_KEY ] || {{ touch $DLOCK_KEY; exec sleep 100; }}\n"
+        )
+    };
+    write_with_alarm(&hosts, &(0..5).map(job).collect::<Vec<_>>().concat());
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    wait_for("the first runs", || (0..5).all(|number| store.path(&format!("k{number}")).exists()));
+    hosts.pass("03:01", &[&running]);
+    await_alarm(store, 5);
+    assert!(alarms(store).iter().all(|alarm| alarm.contains("replaced by")), "{:#?}", alarms(store));
+}
+
+#[test(quick(file), calm)]
+fn a_failure_that_no_loop_has_seen_gets_its_alarm_unless_the_job_may_fail_for_a_while(store: &Store) {
+    let hosts = Hosts::at(store, "03:00");
+    for (minute, command) in [("03:00", "false"), ("03:01", "true")] {
+        hosts.set(minute);
+        for key in ["k", "patient"] {
+            hosts.run(&["run", key, "--schedule", "0,1 3 * * *", "--attempts", "1", "--", command]);
+        }
+    }
+    write_with_alarm(&hosts, "# dlock: k\n0,1 3 * * * true\n# dlock: patient --alarm-after 5m\n0,1 3 * * * true\n");
+    let running = hosts.start("web1");
+    assert_has(&await_alarm(store, 1), &["overdue k 2025-03-01T03:00", ": exit 1.\nThe job has succeeded since."]);
+    pass(&hosts, &["03:10", "04:10", "04:15"], &[&running]);
+    assert_eq!(alarms(store).len(), 1);
+}
+
+#[test(quick(file), calm)]
+fn an_ending_loop_tells_of_the_jobs_that_it_does_not_start_and_of_its_last_failure(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    write_with_alarm(
+        &hosts,
+        &format!("# dlock: long --grace 5h\n0 3 * * * {HOLD}; exit 3\n# dlock: often\n5/5 * * * * true\n"),
+    );
+    let running = hosts.start("web1");
+    hosts.pass("03:00", &[&running]);
+    running.await_output("ready");
+    running.signal(nix::sys::signal::Signal::SIGTERM);
+    running.await_log("waiting for 'long'");
+    hosts.set("03:20");
+    assert_has(&await_alarm(store, 1), &["overdue often 2025-03-01T03:05"]);
+    fs::remove_file(store.path("hold")).expect("the job runs");
+    running.ends();
+    assert_has(&await_alarm(store, 2), &["overdue long ", ": exit 3.", "ready"]);
+}
+
+#[test(quick(file), calm)]
+fn a_frozen_run_delays_no_alarm_is_given_up_and_starts_no_command(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    write_with_alarm(&hosts, &format!("# dlock: k --replace --grace 1m\n0 3 * * * {}\n", super::NOTE));
+    let running = hosts.start("web1");
+    let mut holder = store.dlock(&["run", "k", "--", "sh", "-c", HOLD]);
+    let holder = Loop::of(store, "holder", hosts.clock.attach(store, &mut holder).current_dir(store.dir.path()));
+    holder.await_output("ready");
+    hosts.pass("03:00", &[&running]);
+    store.await_waiting("k", 1);
+    let run = store.status("k")["queue"][0]["pid"].as_i64().and_then(|pid| pid.try_into().ok()).expect("it waits");
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(run), nix::sys::signal::Signal::SIGSTOP).expect("it runs");
+    hosts.set("03:01:31");
+    assert_has(&await_alarm(store, 1), &["overdue k ", "its grace is over"]);
+    assert_eq!(running.count("gives that run up"), 0);
+    fs::remove_file(store.path("hold")).expect("the holder runs");
+    hosts.set("03:03");
+    running.await_log("'k' has not started within 1m 49s; dlock gives that run up");
+    running.await_log("'k' has succeeded");
+    wait_for("the end of the first run", || !crate::support::is_alive(run));
+    assert_eq!(starts(store), ["k 03:00 1"]);
+}
+
+#[test(quick(file), calm)]
+fn two_crontabs_with_one_name_get_one_alarm_after_a_day(store: &Store) {
+    let hosts = Hosts::at(store, "02:59");
+    let [shop, blog] = ["shop", "blog"].map(|host| {
+        write_as(
+            store,
+            host,
+            &format!("{ALARM}# dlock: backup\n0 3 * * * cd . && {host} || true\nDLOCK_ALARM=\n{}", Hosts::TICK),
+        );
+        let mut command = store.dlock(&["cron", host]);
+        hosts.clock.attach(store, &mut command).env(WallClock::HOST_NAME, host).current_dir(store.dir.path());
+        let running = Loop::of(store, host, &mut command);
+        hosts.await_due(&format!("tick@{host}"), "");
+        running
+    });
+    let pass_day = |day: usize, loops: &[&Loop]| {
+        for time in ["03:00", "03:06", "06:00"] {
+            set_day(store, &format!("0{day}T{time}"));
+            for running in loops {
+                running.await_log(&format!("'tick@{}' has started for 2025-03-0{day}T{time}", running.name));
+                wait_for("the end of all children", || running.children().is_empty());
+            }
+        }
+        let state = assert_schema("jobs", &hosts.run(&["jobs", "backup", "--json"]).stdout)["jobs"][0]["state"].clone();
+        (state, alarms(store).len())
+    };
+    assert_eq!(pass_day(1, &[&shop, &blog]), ("ok".into(), 0));
+    for day in [2, 3] {
+        assert_eq!(pass_day(day, &[&shop, &blog]), ("conflict".into(), 1));
+    }
+    assert_has(&alarms(store)[0], &["conflict backup |two crontabs have a job 'backup'", "Since 2025-03-01T03:00"]);
+    hosts.run(&["overdue", "backup"]).is(0, "", "");
+    blog.stop();
+    assert_eq!(pass_day(4, &[&shop]), ("ok".into(), 1));
 }

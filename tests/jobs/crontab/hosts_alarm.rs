@@ -228,3 +228,56 @@ fn a_refused_login_is_logged_and_its_repair_gives_no_alarm() {
         assert_eq!((alarms(store).len(), two.count("cannot report this host")), (0, 1));
     });
 }
+
+/// Kills one of four hosts with a job of its own, and ends another one. Returns the alarms after two hours.
+fn alarms_for_a_silent_host(store: &Store, line: &str) -> Vec<String> {
+    let group = Group::new(store, &format!("{line}{ALARM}# dlock: backup@%H\n0 3 1 1 * true\n"));
+    let start = |host| group.hosts.start_without_store(host);
+    let [one, two, dead, ended] = ["web1", "web2", "web3", "web4"].map(start);
+    // No view shows the reports of a file without a group.
+    let key = format!("dlock:alarm:0{}", crc32fast::hash(if line.is_empty() { b"%H" } else { b"shop" }));
+    let await_reports = |count: usize| {
+        let is_fresh = |entry: &&Value| {
+            let until = entry["until"].as_str().and_then(|until| until.parse::<Timestamp>().ok());
+            until >= Some(group.now.get() + Duration::from_secs(15 * 60 - 1))
+        };
+        wait_for("the reports", || {
+            store.status(&key)["holders"].as_array().is_some_and(|all| all.iter().filter(is_fresh).count() == count)
+        });
+        await_rest(&[&one, &two]);
+    };
+    await_reports(4);
+    dead.signal(SIGKILL);
+    ended.stop();
+    for _ in 0..24 {
+        group.jump(5);
+        await_reports(2);
+    }
+    alarms(store)
+}
+
+#[test(quick(redis))]
+fn a_silent_host_with_jobs_of_its_own_gives_one_alarm() {
+    on_server(|store, _| {
+        let alarms = alarms_for_a_silent_host(store, "");
+        assert_eq!(alarms.len(), 1, "{alarms:#?}");
+        let jobs = "Jobs that no other host runs: 'backup@web3'\n";
+        assert_has(
+            &alarms[0],
+            &["hosts dlock@web3 |dlock cron on web3 has fallen silent", jobs, "dlock forget backup@web3"],
+        );
+        assert_eq!(store.run(&["hosts"]).stdout, "");
+    });
+}
+
+#[test(quick(redis))]
+fn a_silent_host_gives_that_alarm_only_if_its_group_has_enough_hosts() {
+    on_server(|store, _| {
+        let alarms = alarms_for_a_silent_host(store, "DLOCK_HOSTS=shop 2\n");
+        assert!(matches!(&alarms[..], [only] if only.starts_with("hosts dlock@web3 |")), "{alarms:#?}");
+    });
+    on_server(|store, _| {
+        let alarms = alarms_for_a_silent_host(store, "DLOCK_HOSTS=shop 3\n");
+        assert!(matches!(&alarms[..], [only] if only.starts_with("hosts dlock@shop |")), "{alarms:#?}");
+    });
+}

@@ -6,17 +6,20 @@ use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGKILL, SIGTERM};
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use super::alarm::{ALARM, alarms, await_alarm};
+use super::alarm::{ALARM, alarms, assert_has, await_alarm, pass};
+use super::alarm_state::RECOVERY;
 #[cfg(feature = "redis")]
 use super::hosts_alarm::on_server;
-use super::{HOLD, Hosts, Loop, NOTE, check, cron, starts, write};
+use super::{HOLD, Hosts, Loop, NOTE, check, cron, starts, write, write_as};
 use crate::support::schema::assert_schema;
 use crate::support::{Store, await_number, is_alive, wait_for};
 
 /// Starts a loop whose job runs each minute from 03:00 on, and waits for the first start.
 fn start<'a>(store: &'a Store, options: &str, command: &str) -> (Hosts<'a>, Loop<'a>) {
     let hosts = Hosts::at(store, "02:59");
-    hosts.write(&format!("{ALARM}# dlock: k --overlap {options}\n* 3 * * * {NOTE}; {command}\n"));
+    hosts.write(&format!(
+        "{ALARM}{RECOVERY}# dlock: k --overlap {options}\n* 3 * * * {NOTE}; {command}\nDLOCK_ALARM=\n"
+    ));
     let running = hosts.start("web1");
     hosts.pass("03:00", &[&running]);
     running.await_output("ready");
@@ -24,7 +27,7 @@ fn start<'a>(store: &'a Store, options: &str, command: &str) -> (Hosts<'a>, Loop
 }
 
 #[test]
-fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_no_alarm() {
+fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_one_alarm() {
     let store = Store::new();
     let (hosts, mut running) = start(&store, "--report report", &format!("{HOLD}; echo done; exit 3"));
     hosts.set("03:00:31");
@@ -33,7 +36,8 @@ fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_no_ala
     assert_schema("status", &hosts.run(&["status", "k", "--json"]).stdout);
     assert_schema("history", &hosts.run(&["history", "k", "--json"]).stdout);
     let jobs = assert_schema("jobs", &hosts.run(&["jobs", "k", "--json"]).stdout);
-    assert_eq!((&jobs["jobs"][0]["state"], &jobs["jobs"][0]["ran_on"]), (&"ok".into(), &true.into()));
+    assert_eq!(jobs["jobs"][0]["state"], "running");
+    assert_eq!(store.status("k")["schedule"]["last_success"], serde_json::Value::Null);
 
     running.signal(SIGHUP);
     running.await_count("loaded", 2);
@@ -46,6 +50,15 @@ fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_no_ala
     running.await_count("runs on", 3);
     fs::remove_file(store.path("hold")).expect("the commands run");
     running.await_count("has failed", 3);
+    let facts = [
+        "overdue k 2025-03-01T03:0",
+        "its command had run on without its key",
+        ": exit 3.",
+        "--run k --again\n",
+        "done",
+    ];
+    assert_has(&await_alarm(&store, 1), &facts);
+    assert_eq!(hosts.run(&["history", "k"]).stdout.matches("exit 3").count(), 3);
     running.await_log(": exit 3; it had started for 2025-03-01T03:01:00+00:00, and has run on");
     let report = fs::read_to_string(store.path("report")).expect("a report");
     assert_eq!(assert_schema("report", &report)["ran_on"], true);
@@ -61,7 +74,96 @@ fn each_time_starts_while_earlier_commands_run_on_and_their_failures_give_no_ala
     wait_for("the output", || running.read("out").matches("k: done").count() == 4);
     running.ends();
     assert_eq!(starts(&store), ["k 03:00 1", "k 03:01 1", "k 03:02 1", "k 03:03 1"]);
-    assert_eq!(alarms(&store), [""; 0]);
+    assert_eq!(alarms(&store).len(), 1);
+}
+
+#[test]
+fn a_failure_counts_after_a_later_success() {
+    let store = Store::new();
+    let command = "echo ready; case $DLOCK_SCHEDULED in *T03:01*) exit;; esac; until [ -e $DLOCK_FENCE ]; do sleep 0.05; done; . ./$DLOCK_FENCE";
+    let (hosts, running) = start(&store, "", command);
+    let fence = || store.status("k")["holders"][0]["fence"].to_string();
+    let first = fence();
+    hosts.set("03:00:31");
+    running.await_log("runs on");
+    hosts.pass("03:01", &[&running]);
+    running.await_log("'k' has succeeded");
+    write_as(&store, &first, "exit 4");
+    running.await_log("the alarm for 'k' is sent");
+    assert_has(&alarms(&store)[0], &["overdue k 2025-03-01T03:00", ": exit 4.\nThe job has succeeded since."]);
+    assert!(hosts.run(&["history", "k"]).stdout.contains("exit 4"));
+}
+
+#[test]
+fn a_command_that_runs_on_gives_no_recovery_before_its_end() {
+    let store = Store::new();
+    let (hosts, running) =
+        start(&store, "", &format!("echo ready; [ -e failed ] || {{ touch failed; exit 3; }}; {HOLD}"));
+    await_alarm(&store, 1);
+    hosts.pass("03:59", &[&running]);
+    wait_for("the second command", || store.path("hold").exists());
+    hosts.set("15:40");
+    running.await_log("runs on");
+    pass(&hosts, &["15:45"], &[&running]);
+    assert_eq!(alarms(&store).len(), 1);
+    fs::remove_file(store.path("hold")).expect("the command runs");
+    running.await_log("'k' has succeeded");
+    pass(&hosts, &["15:50"], &[&running]);
+    assert_has(&await_alarm(&store, 2), &["over: overdue k"]);
+}
+
+#[test]
+fn a_command_that_has_failed_is_no_success_although_its_background_work_runs_on() {
+    let store = Store::new();
+    let (hosts, running) = start(&store, "--wait-for-background", &format!("({HOLD}) & exit 5"));
+    running.await_log("stays taken until");
+    hosts.set("03:00:31");
+    assert_has(&await_alarm(&store, 1), &["no attempt is left", ": exit 5."]);
+    hosts.pass("03:01", &[&running]);
+    wait_for("the next start", || starts(&store).len() == 2);
+    fs::remove_file(store.path("hold")).expect("the command runs");
+}
+
+/// This waits for up to half a minute, because the store has the real clock.
+#[test(ci(every_store))]
+fn status_pause_and_unlock_see_the_commands_that_run_on(store: &Store) {
+    write(store, "# dlock: k --overlap\n* * * * * sleep 200\n");
+    let by_hand = Loop::of(store, "hand", &mut cron(store, &["--run", "k"]));
+    by_hand.await_log("'k' runs on without its key");
+    for args in [&["status"][..], &["status", "k"], &["status", "k*"]] {
+        let status = store.run(args);
+        assert!(status.status.success() && status.stdout.lines().count() == 2, "{status:?}");
+        assert_has(&status.stdout, &["\nk ", " runs on "]);
+    }
+    store.run(&["run", "k", "-n", "--", "true"]).is(0, "", "");
+    for pattern in ["k", "*"] {
+        let paused = store.run(&["pause", pattern, "--for", "1h", "--wait", "1s"]);
+        assert!(paused.status.code() == Some(75) && paused.stderr.ends_with("still held: 'k'\n"), "{paused:?}");
+    }
+    store.run(&["unlock", "k", "--yes"]).is(0, "", "");
+    by_hand.await_log("'k' has failed: exit 76");
+    assert!(store.run(&["pause", "k", "--for", "1h", "--wait", "1s"]).status.success());
+    assert!(store.run(&["history", "k"]).stdout.contains("unlocked by"));
+}
+
+#[test]
+#[cfg(feature = "redis")]
+fn the_loss_of_a_side_lease_stops_nothing_and_the_result_still_counts() {
+    on_server(|store, _| {
+        let (hosts, running) = start(store, "--start-within 20s", &format!("{HOLD}; exit 3"));
+        hosts.set("03:00:31");
+        running.await_log("runs on");
+        let lease = || store.status("k")["holders"][0]["lease"].as_str().map(String::from);
+        let first = lease().expect("it has a side lease");
+        // The loop would take the expiry for the end of the command.
+        running.signal(nix::sys::signal::Signal::SIGSTOP);
+        hosts.set("03:10:30");
+        wait_for("a new side lease", || lease().is_some_and(|lease| lease != first));
+        running.signal(nix::sys::signal::Signal::SIGCONT);
+        fs::remove_file(store.path("hold")).expect("the command runs");
+        running.await_log(": exit 3; it had started");
+        wait_for("its alarm", || alarms(store).concat().contains(": exit 3."));
+    });
 }
 
 #[test]
@@ -87,6 +189,7 @@ fn a_command_that_has_run_on_is_still_stopped() {
             _ => kill(Pid::from_raw(process.expect("it runs")), SIGKILL).expect("it runs"),
         }
         running.await_log("'k' has failed");
+        assert_has(&await_alarm(&store, 1), &["its command had run on"]);
         wait_for("the end of the command", || !is_alive(await_number(&store.path("pid"))));
         hosts.run(&["overdue", "k", "--grace", "0"]).is(0, "", "");
     }

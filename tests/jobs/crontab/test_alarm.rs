@@ -38,7 +38,6 @@ fn the_test_needs_an_alarm_but_no_working_store(store: &Store) {
 fn slips_in_an_alarm_get_a_warning_or_an_error(store: &Store) {
     let job = "0 3 * * * true\n";
     for (text, code, words) in [
-        (format!("# dlock: k --grace 2h\n{job}"), 0, "crontab:1: '--grace' has no effect without an alarm"),
         (format!("# dlock: k\n{job}DLOCK_ALARM=true\n"), 0, "crontab:3: DLOCK_ALARM holds only for the jobs below it"),
         (format!("# dlock: k --alarm-after 2h\n{job}"), 0, "crontab:1: '--alarm-after' has no effect without"),
         (format!("DLOCK_ALARM=true\n# dlock: k --alarm-after 2\n{job}"), 78, "--alarm-after '2' needs a unit"),

@@ -379,3 +379,57 @@ fn the_views_use_the_grace_of_a_job_unless_they_get_their_own() {
     write("--grace 8h");
     wait_for("the new grace", || is_overdue(&[]) == [false; 3]);
 }
+
+/// Starts a loop on a host with this zone.
+fn start_in<'a>(hosts: &Hosts<'a>, host: &str, zone: &str) -> super::Loop<'a> {
+    let mut command = super::cron(hosts.store, &[]);
+    hosts
+        .clock
+        .attach(hosts.store, &mut command)
+        .env(crate::support::wall_clock::WallClock::HOST_NAME, host)
+        .env("TZ", zone);
+    let running = super::Loop::of(hosts.store, host, &mut command);
+    hosts.await_due(&format!("tick@{host}"), "");
+    running
+}
+
+/// Sets the clock to a time in UTC, and waits until these loops have nothing left to do.
+fn pass_in_any_zone(hosts: &Hosts, time: &str, loops: &[&super::Loop]) {
+    let ticks = |running: &&super::Loop| running.count(&format!("'tick@{}' has succeeded", running.name));
+    let before: Vec<usize> = loops.iter().map(ticks).collect();
+    hosts.set(time);
+    for (running, before) in loops.iter().zip(before) {
+        wait_for("a tick", || ticks(running) > before && running.children().is_empty());
+    }
+}
+
+#[test]
+fn all_hosts_use_the_zone_of_the_last_loop_that_has_started() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "00:30");
+    hosts.write("# dlock: k\n0 */2 * * * date -u +%H:%M >>starts\nCRON_TZ=UTC\n# dlock: named\n@daily true\n");
+    let utc = start_in(&hosts, "utc", "UTC");
+    let berlin = start_in(&hosts, "berlin", "CET-1CEST,M3.5.0,M10.5.0/3");
+    for hour in 1..=5 {
+        pass_in_any_zone(&hosts, &format!("0{hour}:00"), &[&utc, &berlin]);
+    }
+    assert_eq!(starts(&store), ["01:00", "03:00", "05:00"]);
+    assert_eq!(utc.count("'k' follows the zone CET-1CEST,M3.5.0,M10.5.0/3, as stored by berlin, in place of UTC;"), 1);
+    assert_eq!((utc.count("follows the zone"), berlin.count("follows the zone")), (1, 0));
+}
+
+#[test]
+fn a_new_zone_waits_for_the_run_that_it_would_move_into_the_past() {
+    let store = Store::new();
+    let hosts = Hosts::at(&store, "02:30");
+    hosts.write("# dlock: k\n0 3 * * * date -u +%H:%M >>starts\n");
+    start_in(&hosts, "utc", "UTC").stop();
+    let berlin = start_in(&hosts, "berlin", "CET-1CEST,M3.5.0,M10.5.0/3");
+    berlin.await_log("'k' follows the zone UTC, as stored by utc");
+    pass_in_any_zone(&hosts, "03:00", &[&berlin]);
+    berlin.await_log("'k' has succeeded");
+    pass_in_any_zone(&hosts, "03:10", &[&berlin]);
+    berlin.await_log(", that of this host, in place of UTC");
+    hosts.await_due("k", "2025-03-02T02:00");
+    assert_eq!(starts(&store), ["03:00"]);
+}

@@ -33,7 +33,7 @@ impl Quorum {
         // A nested run shares the fencing token of the run around it.
         let fence = ask.proposal.filter(|_| !ask.terms().nested).map(|proposal| proposal.fence);
         // A node that has forgotten the entries of hosts does no harm, so it may vote at once.
-        let ttl = if key.is_of_hosts() { Duration::ZERO } else { ask.ttl.unwrap_or_default().max(ask.min_hold) };
+        let ttl = if key.has_only_entries() { Duration::ZERO } else { ask.ttl.unwrap_or_default().max(ask.min_hold) };
         let mut tally = Tally::new(self.nodes.len(), fence, ttl);
         tally.earlier = earlier;
         let mut round = {

@@ -196,7 +196,7 @@ impl<'a> Reconfiguration<'a> {
                 take_step(&**node, Step::Keep(&self.client))?;
                 let mut keys = assignment.elsewhere(node.list(Cx::default(), Scope::Live, None)?.keys, name);
                 // The loops add their entries again.
-                keys.retain(|key| !key.is_of_hosts());
+                keys.retain(|key| !key.has_only_entries());
                 for record in node.read(Cx::default(), Query::Records(&keys))? {
                     held.extend(record?.filter(|record| !record.holders.is_empty()).map(|record| record.key));
                 }

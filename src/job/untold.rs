@@ -1,0 +1,94 @@
+//! Finds a failure that needs an alarm although its job is not overdue.
+//!
+//! A job may fail and succeed again between two polls, and a command may fail after it has run on. The last results in the record
+//! show both. Only `--alarm-after`, a dismissal and the limit of one alarm an hour excuse such a failure.
+
+use super::alarm::Circumstances;
+use super::{Alarm, JobState, Reason};
+use crate::model::{Event, EventKind, Timestamp};
+
+/// Failures without a success between them.
+struct Series<'a, 'b> {
+    failures: &'b [&'a Event],
+    success: Option<&'a Event>,
+}
+
+impl Circumstances<'_> {
+    /// Returns the alarm for the last such failure, and that failure. Leaves out those that a success has ended before `since`.
+    pub(super) fn untold<'a>(self, job: JobState<'a>, since: Timestamp) -> Option<(Alarm, &'a Event)> {
+        let earliest = self.sent.next_alarm(true);
+        if self.is_paused || job.now < earliest {
+            return None;
+        }
+        for part in job.results().split_inclusive(|end| end.is_success()).rev() {
+            let success = part.last().copied().filter(|end| end.is_success());
+            let series = Series { failures: &part[..part.len() - usize::from(success.is_some())], success };
+            let end = success.map_or(job.now, |success| success.at);
+            if end < earliest.max(since) {
+                return None;
+            }
+            let open = series.failures.iter().filter(|failure| !job.is_dismissed(self.time_of(failure)));
+            let Some(due) = open.clone().map(|failure| self.time_of(failure)).min() else { continue };
+            if end.since(due) < self.rule.after {
+                continue;
+            }
+            for failure in open.rev().copied().filter(|failure| !self.has_told_of(failure)) {
+                if let Some(reason) = self.why_final(job, &series, failure) {
+                    return Some((self.alarm_about(failure, due, reason), failure));
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the scheduled time of an attempt. If its host has died, its end does not name that time.
+    fn time_of(self, end: &Event) -> Timestamp {
+        let named = end.occurrence().or(end.info.runs_on.as_ref().map(|run| run.occurrence));
+        named.or_else(|| self.timetable.calendar.occurrence_at(end.began())).map_or(end.began(), |it| it.time)
+    }
+
+    fn has_told_of(self, failure: &Event) -> bool {
+        // Commands that run on do not end in the order of their fences.
+        let has_fence = match failure.info.runs_on {
+            Some(_) => failure.fence == self.sent.failure,
+            None => failure.fence <= self.sent.failure,
+        };
+        has_fence || failure.at <= self.sent.at
+    }
+
+    /// Returns why a `failure` had made its job overdue before the next success, or `None` if it had not.
+    fn why_final(self, job: JobState, series: &Series, failure: &Event) -> Option<Reason> {
+        if failure.info.runs_on.is_some() {
+            return Some(Reason::RanOn);
+        }
+        let time = self.time_of(failure);
+        // Without a later success, the state of the job tells of the failure.
+        let next = series.success.or(job.success().map(|success| success.end))?;
+        if next.fence < failure.fence || self.time_of(next) <= time {
+            return None;
+        }
+        let limits = self.timetable.limits;
+        let attempts = series.failures.iter().filter(|other| self.time_of(other) == time).count();
+        if limits.are_used_up(attempts.try_into().unwrap_or(u32::MAX)) {
+            Some(Reason::Attempts)
+        } else if limits.is_closed(time, next.began()) {
+            Some(Reason::Window)
+        } else {
+            (next.began().since(time) > job.grace).then_some(Reason::Grace)
+        }
+    }
+
+    fn alarm_about(self, failure: &Event, due: Timestamp, reason: Reason) -> Alarm {
+        Alarm {
+            time: self.time_of(failure),
+            due,
+            reason,
+            failure: Some(failure.fence),
+            is_expired: failure.kind == EventKind::Expired,
+            is_unstarted: false,
+            is_reminder: false,
+            is_past: true,
+            previous: self.sent,
+        }
+    }
+}
