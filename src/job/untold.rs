@@ -3,9 +3,14 @@
 //! A job may fail and succeed again between two polls, and a command may fail after it has run on. The last results in the record
 //! show both. Only `--alarm-after`, a dismissal and the limit of one alarm an hour excuse such a failure.
 
+use std::time::Duration;
+
 use super::alarm::Circumstances;
 use super::{Alarm, JobState, Reason};
 use crate::model::{Event, EventKind, Timestamp};
+
+/// By how much the clocks of a fleet usually differ at most.
+const SKEW: Duration = Duration::from_secs(3);
 
 /// Failures without a success between them.
 struct Series<'a, 'b> {
@@ -27,24 +32,30 @@ impl Circumstances<'_> {
             if end < earliest.max(since) {
                 return None;
             }
-            let open = series.failures.iter().filter(|failure| !job.is_dismissed(self.time_of(failure)));
-            let Some(due) = open.clone().map(|failure| self.time_of(failure)).min() else { continue };
+            let open = series.failures.iter().filter(|failure| !job.is_dismissed(self.time_of(job, failure)));
+            let Some(due) = open.clone().map(|failure| self.time_of(job, failure)).min() else { continue };
             if end.since(due) < self.rule.after {
                 continue;
             }
             for failure in open.rev().copied().filter(|failure| !self.has_told_of(failure)) {
                 if let Some(reason) = self.why_final(job, &series, failure) {
-                    return Some((self.alarm_about(failure, due, reason), failure));
+                    return Some((self.alarm_about(job, failure, due, reason), failure));
                 }
             }
         }
         None
     }
 
-    /// Returns the scheduled time of an attempt. If its host has died, its end does not name that time.
-    fn time_of(self, end: &Event) -> Timestamp {
-        let named = end.occurrence().or(end.info.runs_on.as_ref().map(|run| run.occurrence));
-        named.or_else(|| self.timetable.calendar.occurrence_at(end.began())).map_or(end.began(), |it| it.time)
+    /// Returns the scheduled time of an attempt.
+    fn time_of(self, job: JobState, end: &Event) -> Timestamp {
+        if let Some(named) = end.occurrence().or(end.info.runs_on.as_ref().map(|run| run.occurrence)) {
+            return named.time;
+        }
+        // The host has died, and only its start tells the time. Its clock may have been ahead of that of the store.
+        let earlier = job.record.events.iter().filter(|other| other.fence < end.fence && other.is_success());
+        let done = earlier.filter_map(|success| Some(success.occurrence()?.next)).max();
+        let latest = self.timetable.calendar.occurrence_at(end.began().after(SKEW)).map(|latest| latest.time);
+        latest.max(done).unwrap_or(end.began())
     }
 
     fn has_told_of(self, failure: &Event) -> bool {
@@ -61,14 +72,14 @@ impl Circumstances<'_> {
         if failure.info.runs_on.is_some() {
             return Some(Reason::RanOn);
         }
-        let time = self.time_of(failure);
+        let time = self.time_of(job, failure);
         // Without a later success, the state of the job tells of the failure.
         let next = series.success.or(job.success().map(|success| success.end))?;
-        if next.fence < failure.fence || self.time_of(next) <= time {
+        if next.fence < failure.fence || self.time_of(job, next) <= time {
             return None;
         }
         let limits = self.timetable.limits;
-        let attempts = series.failures.iter().filter(|other| self.time_of(other) == time).count();
+        let attempts = series.failures.iter().filter(|other| self.time_of(job, other) == time).count();
         if limits.are_used_up(attempts.try_into().unwrap_or(u32::MAX)) {
             Some(Reason::Attempts)
         } else if limits.is_closed(time, next.began()) {
@@ -78,9 +89,9 @@ impl Circumstances<'_> {
         }
     }
 
-    fn alarm_about(self, failure: &Event, due: Timestamp, reason: Reason) -> Alarm {
+    fn alarm_about(self, job: JobState, failure: &Event, due: Timestamp, reason: Reason) -> Alarm {
         Alarm {
-            time: self.time_of(failure),
+            time: self.time_of(job, failure),
             due,
             reason,
             failure: Some(failure.fence),

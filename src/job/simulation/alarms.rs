@@ -40,6 +40,25 @@ const REPETITIONS: &[(&str, &str)] = &[
     ("watch 01T04:00; restart; watch 01T04:01; drop marks; watch 01T23:00", "01T03:10:30 Window"),
 ];
 
+/// A success follows the failure before the next poll.
+const UNTOLD: &[(&str, &str)] = &[
+    ("01T00:05; other fails; 01T00:10; other succeeds; watch 01T00:13", "01T00:10 Attempts, 01T00:12:30 recovery"),
+    ("01T00:05; other fails; 01T00:10; other succeeds; pause 4m; watch 01T00:15:30", "01T00:15:30 Attempts"),
+    ("01T00:05; other fails; 01T00:10; other succeeds; 01T00:12; restart; watch 01T00:12", "01T00:12 Attempts"),
+    ("01T00:05; other fails; 01T00:10; other succeeds; 01T01:11; restart; watch 01T01:12", ""),
+    ("01T00:05; other fails; dismiss; 01T00:10; other succeeds; watch 01T00:11", ""),
+    ("alarm-after 6m; 01T00:05; other fails; 01T00:10; other succeeds; watch 01T00:14", ""),
+    ("alarm-after 5m; 01T00:05; other fails; 01T00:10; other succeeds; watch 01T00:10", "01T00:10 Attempts"),
+    // The job had an attempt left.
+    ("attempts 2; look; 01T00:05; other fails; 01T00:10; other succeeds; watch 01T00:14", ""),
+    // The second failure ends within an hour of the first alarm.
+    (
+        "01T00:05; start; fail; watch 01T00:05; 01T00:10; other succeeds; watch 01T00:10; 01T00:15; other fails; 01T00:20; \
+         other succeeds; 01T01:10; other succeeds; watch 01T01:11",
+        "01T00:05 Attempts, 01T00:10 recovery",
+    ),
+];
+
 const RECOVERIES: &[(&str, &str)] = &[
     ("watch 02T03:00; start; succeed; watch 02T23:00", "01T03:10:30 Window, 02T03:00:30 recovery"),
     ("watch 01T04:00; dismiss; watch 02T03:00", "01T03:10:30 Window, 01T04:00:30 recovery"),
@@ -80,7 +99,9 @@ const BREAKS: &[(&str, &str)] = &[
     ("01T00:30; watch 01T02:00", "01T01:30:30 Window"),
     ("01T00:30; restart; watch 01T02:00", "01T01:30:30 Window"),
     ("pause 30m; watch 01T02:00", "01T01:30 Window"),
-    ("watch 01T00:06; 01T00:06:30; down; watch 01T02:00", "01T01:07 Window"),
+    ("watch 01T00:06; 01T00:06:30; down; watch 01T02:00", "01T01:06 Window"),
+    // The grace goes on after a failed poll, and does not begin anew.
+    ("01T00:30; watch 01T01:00; 01T01:00:30; down; watch 01T01:20; 01T01:20:30; down; watch 01T02:00", "01T01:31:30 Window"),
     // These breaks are too short, or come before the job is due.
     ("watch 01T00:06; 01T00:08:30; watch 01T02:00", "01T00:15:30 Window"),
     ("01T00:02:30; down; watch 01T02:00", "01T00:15:30 Window"),
@@ -180,6 +201,11 @@ fn check(first_steps: &str, rows: &[(&str, &str)]) {
 #[test]
 fn an_overdue_job_gets_an_alarm_after_each_failure_but_at_most_once_an_hour_and_else_reminders() {
     check("look", REPETITIONS);
+}
+
+#[test]
+fn a_later_success_drops_no_alarm_that_was_due() {
+    check(OFTEN, UNTOLD);
 }
 
 #[test]

@@ -19,7 +19,7 @@ const IDLE: Duration = Duration::from_secs(6 * 60 + 1);
 
 pub(super) const ALL: [(&str, Property); 6] = [
     ("a job is overdue without an alarm", missing_alarm),
-    ("an alarm comes while the job is not overdue", false_alarm),
+    ("an alarm comes although the job has not been overdue", false_alarm),
     ("an alarm comes although something holds it back", unwanted_alarm),
     ("an alarm is repeated too early", early_alarm),
     ("a recovery is missing", missing_recovery),
@@ -167,7 +167,12 @@ fn missing_alarm(past: Past) -> Option<Timestamp> {
 }
 
 fn false_alarm(past: Past) -> Option<Timestamp> {
-    past.log.alarms.iter().find(|alarm| !alarm.was_overdue).map(|alarm| alarm.at)
+    // A later success drops no alarm.
+    let was_overdue = |raised: &Raised| {
+        let span = raised.alarm.due.before(MARGIN)..raised.at;
+        raised.was_overdue || raised.alarm.is_past && past.log.overdue.iter().any(|overdue| overlaps(&overdue.span, &span))
+    };
+    past.log.alarms.iter().find(|raised| !was_overdue(raised)).map(|raised| raised.at)
 }
 
 fn unwanted_alarm(past: Past) -> Option<Timestamp> {
@@ -216,10 +221,11 @@ fn false_recovery(past: Past) -> Option<Timestamp> {
         let is_second = recoveries[..*index].last().is_some_and(|last| *last > alarm.at);
         // After a loss of data, each loop has only its own memory.
         let is_kept = past.month.era(**at) == 0;
+        let start_of = |raised: &Raised| if raised.alarm.is_past { raised.alarm.time.before(MARGIN) } else { raised.at };
         if is_kept {
-            return is_second || !has_success(alarm.at);
+            return is_second || !has_success(start_of(alarm));
         }
-        let since = past.log.alarms[0].at;
+        let since = start_of(&past.log.alarms[0]);
         !has_success(since) && !past.log.dismissals.iter().any(|dismissal| (since..=**at).contains(dismissal))
     };
     recoveries.iter().enumerate().find(is_false).map(|(_, at)| *at)

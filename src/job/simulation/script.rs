@@ -71,10 +71,11 @@ impl Script {
             ("attempts", count) => self.limits = Limits { attempts: count.parse().ok(), start_within_ms: None },
             ("clock", time) => self.ahead = at(time).micros().cast_signed() - self.store.now.micros().cast_signed(),
             ("other", "asks") => drop(self.store.run(&self.line("other"), 0, DAY, None)),
-            ("other", "fails") => {
+            ("other", result @ ("fails" | "succeeds")) => {
+                let code = i32::from(result == "fails");
                 let Outcome { occurrence, result, .. } = self.store.run(&self.line("other"), 0, DAY, None);
                 let Ending::Started { lease, .. } = result else { panic!("the job does not start") };
-                self.store.record.release(&self.store.now, lease, occurrence.map(|time| run::exit(1, time)));
+                self.store.record.release(&self.store.now, lease, occurrence.map(|time| run::exit(code, time)));
             }
             ("other", "held") => {
                 let run = RefusedRun::new("held", &self.line("other").info, Some(&OwnerInfo::default()));
