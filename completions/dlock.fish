@@ -134,7 +134,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand status" -l watch -d 'Keep sh
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand status" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: its own, or 1h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -147,7 +147,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s q -l quiet -d 'Prin
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand jobs" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l since -d 'Only the last DUR [default with --timeline: 24h]' -r
-complete -c dlock -n "__fish_dlock_using_subcommand history" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand history" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: its own, or 1h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand history" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -160,7 +160,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand history" -l daily -d 'List t
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s q -l quiet -d 'Print only errors and important warnings'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand history" -s h -l help -d 'Print help'
-complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: its own, or 1h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand overdue" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r
@@ -365,7 +365,7 @@ complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s q -l quiet -d 'Pr
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s v -l verbose -d 'Print more messages'
 complete -c dlock -n "__fish_dlock_using_subcommand doctor" -s h -l help -d 'Print help'
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l prefix -d 'Only locks whose names begin with PREFIX' -r
-complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: 1h]' -r
+complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l grace -d 'Give a job DUR after its scheduled time to succeed [default: its own, or 1h]' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -s S -l store -d 'The store\'s URL, or its name in the config file (or DLOCK_STORE) [default: a directory of this user, except for \'cron\']' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l store-file -d 'Read the store\'s URL from FILE (or DLOCK_STORE_FILE)' -r
 complete -c dlock -n "__fish_dlock_using_subcommand metrics" -l config -d 'Read settings from FILE (or DLOCK_CONFIG)' -r

@@ -112,6 +112,7 @@ stable_ids! {
     OtherCommand "other-command"
     NotReported "not-reported"
     StartGivenUp "start-given-up"
+    OtherZone "other-zone"
 }
 
 impl ToValue for MessageCode {

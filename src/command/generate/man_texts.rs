@@ -98,20 +98,21 @@ const CRON: Page = Page {
          names the store. DLOCK_STORE_ID and DLOCK_CONFIG may stand there, too.",
         "Without OPTIONS, a job gets one attempt within ten minutes after its time. Any exit code but 0 is a failure. \
          A new job is first due at its next time. DLOCK_OPTIONS gives default options to the lines below it, CRON_TZ \
-         their zone, and SHELL their shell.",
+         their zone, and SHELL their shell. Without a zone in FILE, all hosts use that of the last one to start.",
         "--attempts N starts a job up to N times, on any host, until it succeeds or its next time comes. --retry-after \
          DUR is the delay after a failure, one minute by default. --start-within DUR sets how late the job may start. \
          A job also takes these options of dlock-run(1): --max-run, --also, --replace, --time-zone, --kill-after, \
          --ignore-pause, --ttl, --min-hold, --note, --on-lost, --report, --max-reentry, --store-timeout, --close and \
          --wait-for-background.",
-        "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key as a success half-way to \
-         the next time, and the command goes on. A '~' or a range such as '0~29' for the minute or the hour is a value that \
+        "A job does not overlap itself, unless it has the option --overlap. Its run then releases the key half-way to the next \
+         time. The command goes on, and its result still counts. A '~' or a range such as '0~29' for the minute or the hour is a value that \
          depends on NAME.",
         "DLOCK_ALARM is a command for the jobs below it. One host runs it if a job has used up its attempts, if its \
          window has closed, or if it has been due for an hour. The option --grace DUR of a job changes the hour, and \
          --alarm-after DUR lets a job fail for that long. The command gets a text on stdin, and one line in \
          DLOCK_SUMMARY. Each host also runs it if the store fails for five minutes while a job is due, if the store \
-         loses its jobs, or if an edit breaks the file.",
+         loses its jobs, or if an edit breaks the file. One host runs it if a host with jobs of its own falls silent, \
+         or if two crontabs have had a job of one name for a day.",
         "A job gets at most one alarm an hour. If nothing changes, a reminder comes after a day, and then each week. \
          DLOCK_RECOVERY is a command that runs when the job has succeeded or was dismissed.",
         "DLOCK_HOSTS=GROUP NUMBER names the hosts that run the file, and how many there must be. dlock hosts lists them. The alarm \
@@ -168,7 +169,7 @@ const JOBS: Page = Page {
 
 const OVERDUE: Page = Page {
     about: &[
-        "Lists the scheduled jobs that have been due for longer than --grace, by the clock of the store. A job that is \
+        "Lists the scheduled jobs that have been due for longer than their grace, by the clock of the store. A job that is \
          not running is listed at once if its attempts are used up or its window has closed. A job does not become \
          overdue while its first attempt runs within --max-run. Without --json, dlock prints nothing if all is well. \
          The jobs of dlock-cron(1) need no such check for an alarm: they have DLOCK_ALARM.",

@@ -388,7 +388,7 @@ impl Machine {
             let message = format!(
                 "'{key}' follows the zone {new}, {origin}, in place of {old}; to choose the zone for all hosts, set CRON_TZ in the crontab"
             );
-            self.effects.log(Level::Warn, MessageCode::OddZone, message);
+            self.effects.log(Level::Warn, MessageCode::OtherZone, message);
         }
     }
 
