@@ -28,7 +28,7 @@ pub(crate) use self::job_rule::{CatchUp, job_rule, retry_after};
 pub(crate) use self::keys::{key, keys, patterns, warn_of_descriptor, warn_of_lock_file, warn_of_own_path};
 pub(crate) use self::lints::overlooked_files;
 pub(crate) use self::origin::{Origin, Setting};
-pub(crate) use self::run_options::{RequestOptions, RunOptions, directory, info, operator, pause_duration};
+pub(crate) use self::run_options::{RequestOptions, RunOptions, info, operator, pause_duration, working_directory};
 pub(crate) use self::spelling::nearest;
 pub(crate) use self::store::{Overrides, STATE_HOME, home_directory};
 pub(crate) use self::terms::{LeaseName, check_store_of_owner};

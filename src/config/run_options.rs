@@ -214,7 +214,7 @@ pub(crate) fn info(program: Option<String>, note: Option<String>) -> OwnerInfo {
 }
 
 /// Returns the working directory of this process, or `None` if that has been deleted.
-pub(crate) fn directory() -> Option<String> {
+pub(crate) fn working_directory() -> Option<String> {
     Some(std::env::current_dir().ok()?.to_string_lossy().into_owned())
 }
 

@@ -225,7 +225,7 @@ impl Plan {
 /// dlock does not enter such a directory, because each user of the store can change that text.
 fn check_directory(key: &Key, stored: Option<&Schedule>) -> Result<(), ExitError> {
     let Some(terms) = stored.and_then(|stored| stored.crontab.as_deref()) else { return Ok(()) };
-    let here = config::directory();
+    let here = config::working_directory();
     if terms.directories.iter().any(|known| Some(&known.path) == here.as_ref()) {
         return Ok(());
     }

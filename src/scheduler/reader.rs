@@ -156,7 +156,7 @@ impl<'a> Reader<'a> {
             settings,
             parser: JobParser::new(),
             host: config::info(None, None).host,
-            directory: config::directory(),
+            directory: config::working_directory(),
             variables: BTreeMap::new(),
             size_of_variables: 0,
             defaults: Vec::new(),

@@ -101,7 +101,10 @@ const BREAKS: &[(&str, &str)] = &[
     ("pause 30m; watch 01T02:00", "01T01:30 Window"),
     ("watch 01T00:06; 01T00:06:30; down; watch 01T02:00", "01T01:06 Window"),
     // The grace goes on after a failed poll, and does not begin anew.
-    ("01T00:30; watch 01T01:00; 01T01:00:30; down; watch 01T01:20; 01T01:20:30; down; watch 01T02:00", "01T01:31:30 Window"),
+    (
+        "01T00:30; watch 01T01:00; 01T01:00:30; down; watch 01T01:20; 01T01:20:30; down; watch 01T02:00",
+        "01T01:31:30 Window",
+    ),
     // These breaks are too short, or come before the job is due.
     ("watch 01T00:06; 01T00:08:30; watch 01T02:00", "01T00:15:30 Window"),
     ("01T00:02:30; down; watch 01T02:00", "01T00:15:30 Window"),

@@ -170,7 +170,8 @@ fn false_alarm(past: Past) -> Option<Timestamp> {
     // A later success drops no alarm.
     let was_overdue = |raised: &Raised| {
         let span = raised.alarm.due.before(MARGIN)..raised.at;
-        raised.was_overdue || raised.alarm.is_past && past.log.overdue.iter().any(|overdue| overlaps(&overdue.span, &span))
+        raised.was_overdue
+            || raised.alarm.is_past && past.log.overdue.iter().any(|overdue| overlaps(&overdue.span, &span))
     };
     past.log.alarms.iter().find(|raised| !was_overdue(raised)).map(|raised| raised.at)
 }
@@ -221,7 +222,8 @@ fn false_recovery(past: Past) -> Option<Timestamp> {
         let is_second = recoveries[..*index].last().is_some_and(|last| *last > alarm.at);
         // After a loss of data, each loop has only its own memory.
         let is_kept = past.month.era(**at) == 0;
-        let start_of = |raised: &Raised| if raised.alarm.is_past { raised.alarm.time.before(MARGIN) } else { raised.at };
+        let start_of =
+            |raised: &Raised| if raised.alarm.is_past { raised.alarm.time.before(MARGIN) } else { raised.at };
         if is_kept {
             return is_second || !has_success(start_of(alarm));
         }

@@ -115,8 +115,10 @@ fn a_command_that_runs_on_gives_no_recovery_before_its_end() {
 #[test]
 fn a_command_that_has_failed_is_no_success_although_its_background_work_runs_on() {
     let store = Store::new();
-    let (hosts, running) = start(&store, "--wait-for-background", &format!("({HOLD}) & exit 5"));
-    running.await_log("stays taken until");
+    let (hosts, running) = start(&store, "--wait-for-background", &format!("echo $$ >pid; ({HOLD}) & exit 5"));
+    wait_for("the end of the command", || {
+        !std::path::Path::new(&format!("/proc/{}", await_number(&store.path("pid")))).exists()
+    });
     hosts.set("03:00:31");
     assert_has(&await_alarm(&store, 1), &["no attempt is left", ": exit 5."]);
     hosts.pass("03:01", &[&running]);

@@ -407,7 +407,7 @@ fn pass_in_any_zone(hosts: &Hosts, time: &str, loops: &[&super::Loop]) {
 fn all_hosts_use_the_zone_of_the_last_loop_that_has_started() {
     let store = Store::new();
     let hosts = Hosts::at(&store, "00:30");
-    hosts.write("# dlock: k\n0 */2 * * * date -u +%H:%M >>starts\nCRON_TZ=UTC\n# dlock: named\n@daily true\n");
+    hosts.write("# dlock: k\n0 */2 * * * date -u +\\%R >>starts\nCRON_TZ=UTC\n# dlock: named\n@daily true\n");
     let utc = start_in(&hosts, "utc", "UTC");
     let berlin = start_in(&hosts, "berlin", "CET-1CEST,M3.5.0,M10.5.0/3");
     for hour in 1..=5 {
@@ -422,7 +422,7 @@ fn all_hosts_use_the_zone_of_the_last_loop_that_has_started() {
 fn a_new_zone_waits_for_the_run_that_it_would_move_into_the_past() {
     let store = Store::new();
     let hosts = Hosts::at(&store, "02:30");
-    hosts.write("# dlock: k\n0 3 * * * date -u +%H:%M >>starts\n");
+    hosts.write("# dlock: k\n0 3 * * * date -u +\\%R >>starts\n");
     start_in(&hosts, "utc", "UTC").stop();
     let berlin = start_in(&hosts, "berlin", "CET-1CEST,M3.5.0,M10.5.0/3");
     berlin.await_log("'k' follows the zone UTC, as stored by utc");
