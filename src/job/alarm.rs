@@ -35,6 +35,7 @@ pub(crate) struct AlarmRule {
 
 /// An alarm for an overdue job.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(crate) struct Alarm {
     /// The time that has used up its attempts, or else the time at which the job was due.
     pub(crate) time: Timestamp,

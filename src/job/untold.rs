@@ -20,7 +20,7 @@ struct Series<'a, 'b> {
 
 impl Circumstances<'_> {
     /// Returns the alarm for the last such failure, and that failure. Leaves out those that a success has ended before `since`.
-    pub(super) fn untold<'a>(self, job: JobState<'a>, since: Timestamp) -> Option<(Alarm, &'a Event)> {
+    pub(super) fn untold(self, job: JobState<'_>, since: Timestamp) -> Option<(Alarm, &Event)> {
         let earliest = self.sent.next_alarm(true);
         if self.is_paused || job.now < earliest {
             return None;

@@ -25,6 +25,7 @@ pub(super) struct Question {
 
 /// How the loop has been doing.
 #[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub(super) struct Health {
     /// Whether no probe has opened the store yet, and printed the warnings about it.
     pub(super) is_first: bool,

@@ -155,7 +155,7 @@ pub(super) fn start(jobs: &Jobs, job: &Job, order: &Order, global: &args::Global
 pub(super) fn tell_of_release(name: &str, failure: Option<i32>) {
     match failure {
         Some(code) => {
-            log_error!(JobFailed, "'{name}' has failed: exit {code}; its background work runs on without its key")
+            log_error!(JobFailed, "'{name}' has failed: exit {code}; its background work runs on without its key");
         }
         None => tell(MessageCode::JobRunsOn, &format!("'{name}' runs on without its key")),
     }

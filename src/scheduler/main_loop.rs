@@ -122,7 +122,7 @@ impl Driver<'_> {
                 Action::Stop(child) => self.children.stop(child),
                 Action::Tell(..) if !log::log_enabled!(Level::Warn) => {}
                 Action::Log(level, code, text) | Action::Tell(level, code, text) => {
-                    output::print_always(level, code, &text)
+                    output::print_always(level, code, &text);
                 }
                 Action::Sleep(until) => self.wake_at = Some(until),
                 Action::Exit => self.wake_at = None,

@@ -262,7 +262,7 @@ impl<'a> Reader<'a> {
 
         let mut settings = self.settings.clone();
         let named_zone = self.variables.get(CRON_TZ).and_then(|zone| config::zone_of_crontab(&zone.to_string_lossy()));
-        let names_zone = named_zone.is_some() || run.time_zone.is_some();
+        let has_zone = named_zone.is_some() || run.time_zone.is_some();
         settings.time_zone = named_zone.or(settings.time_zone);
         let rule = config::job_rule(&run, &settings).map_err(words)?.expect("the line has a schedule");
         self.lints.check_job(entry, &run, config::lints::of_run(&run, Some(&rule), self.global, &settings));
@@ -272,7 +272,7 @@ impl<'a> Reader<'a> {
         let mut resolved = RunOptions::from_args(run, &settings).map_err(words)?;
         resolved.request.requester.paths = programs::checksum_with_paths(&entry.command.to_string_lossy());
         let own_zone = match &rule {
-            Rule::Scheduled(timetable) if !names_zone => Some(timetable.calendar.clone().into_zone()),
+            Rule::Scheduled(timetable) if !has_zone => Some(timetable.calendar.clone().into_zone()),
             _ => None,
         };
         let store_timeout =

@@ -108,7 +108,9 @@ impl KeyFilter {
         }
         jobs.extend(self.collect(self.inspect(reader, &Vec::from_iter(unlisted))?, &mut gaps)?);
         self.join_side_leases(reader, &mut jobs, &mut gaps)?;
-        jobs.into_iter().for_each(|job| keep(job, &mut kept));
+        for job in jobs {
+            keep(job, &mut kept);
+        }
         match self {
             Self::Named(names) => kept.sort_by_cached_key(|(key, _)| names.iter().position(|name| name == key)),
             _ => kept.sort_unstable_by(|(one, _), (other, _)| one.cmp(other)),

@@ -112,11 +112,11 @@ impl Alarms {
     }
 
     /// Takes the result of a poll. After the first sign of an alarm that jobs may share, the other jobs get a poll, too.
-    pub(super) fn learn(&mut self, job: &Job, poll: Poll, text: Option<Text>, states: &mut JobTable, now: Moment) {
+    pub(super) fn learn(&mut self, job: &Job, poll: &Poll, text: Option<Text>, states: &mut JobTable, now: Moment) {
         let key = &job.key;
         let Some(state) = states.get_mut(key) else { return };
         self.has_store_failed = false;
-        let message = state.poller.learn(poll);
+        let message = state.poller.learn(*poll);
         if let Some((since, command)) = poll.conflict_since.zip(job.notifier(false)) {
             // Each crontab may have its own readers.
             let lock = Key::of_alarm(&[key.as_str().as_bytes(), b"\n\n", command.as_encoded_bytes()].concat());

@@ -64,7 +64,7 @@ impl Ending {
             effects.tell(Level::Info, MessageCode::Stopping, message);
         }
         if self.stop_at.take_if(|at| *at <= now).is_some() && !mem::replace(&mut self.has_stopped, true) {
-            runs.keys().for_each(|run| effects.push(Action::Stop(*run)));
+            effects.actions.extend(runs.keys().copied().map(Action::Stop));
             if let Some(jobs) = running_jobs(runs) {
                 effects.tell(Level::Warn, MessageCode::Stopping, format!("stopping {jobs}"));
             }

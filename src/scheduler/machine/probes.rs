@@ -106,7 +106,7 @@ impl Probes {
     }
 
     pub(super) fn kill(&mut self, effects: &mut Effects) {
-        mem::take(&mut self.0).into_keys().for_each(|id| effects.push(Action::Kill(id)));
+        effects.actions.extend(mem::take(&mut self.0).into_keys().map(Action::Kill));
     }
 }
 

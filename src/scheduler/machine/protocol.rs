@@ -49,7 +49,7 @@ pub(in crate::scheduler) enum End {
 
 /// Something that the caller has to do.
 pub(in crate::scheduler) enum Action {
-    Start(ChildId, Task),
+    Start(ChildId, Box<Task>),
     Ask(ChildId, ProbeRequest),
     Kill(ChildId),
     /// End a run unless it is starting its command.
@@ -104,7 +104,7 @@ impl Effects {
 
     pub(super) fn start(&mut self, task: Task) -> ChildId {
         self.last_child.0 += 1;
-        self.push(Action::Start(self.last_child, task));
+        self.push(Action::Start(self.last_child, Box::new(task)));
         self.last_child
     }
 

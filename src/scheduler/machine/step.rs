@@ -297,7 +297,9 @@ impl Machine {
             let probe = self.effects.start(Task::Probe(questions, health));
             self.probes.add(probe, reads, &self.jobs, boot);
             let until = probes::deadline(&self.jobs, boot);
-            looks.iter().for_each(|key| self.trigger(key, Trigger::Asked { probe, until }));
+            for key in &looks {
+                self.trigger(key, Trigger::Asked { probe, until });
+            }
         }
         Some(boot.after(sleep))
     }
@@ -364,7 +366,7 @@ impl Machine {
         if state.stage.is_resting() && state.fault.is_none() {
             state.worked_at = Some(now.boot);
         }
-        self.alarms.learn(&self.jobs.all[state.index], poll, text, &mut self.states, now);
+        self.alarms.learn(&self.jobs.all[state.index], &poll, text, &mut self.states, now);
     }
 
     fn learn(&mut self, key: &Key, finding: Finding) {

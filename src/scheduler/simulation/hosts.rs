@@ -121,7 +121,9 @@ impl<'a> Host<'a> {
             }
         }
         let has_any = !events.is_empty();
-        events.into_iter().for_each(|event| self.step(event));
+        for event in events {
+            self.step(event);
+        }
         has_any
     }
 
@@ -154,7 +156,7 @@ impl<'a> Host<'a> {
         match incident {
             Incident::Restart => self.step(Event::EndRequest(Signal::SIGTERM)),
             Incident::Reload => {
-                self.step(Event::Reload(Box::new(Ok(Reloaded { jobs: self.jobs.clone(), is_expected: true }))))
+                self.step(Event::Reload(Box::new(Ok(Reloaded { jobs: self.jobs.clone(), is_expected: true }))));
             }
             Incident::Kill(down) => self.end_loop(true, down),
             Incident::Crash(down) => {
@@ -177,7 +179,7 @@ impl<'a> Host<'a> {
             let Some(running) = &self.running else { return };
             let channel = |child| running.channels.get(&child).cloned().unwrap_or_default();
             match action {
-                Action::Start(child, task) => self.start_child(child, task),
+                Action::Start(child, task) => self.start_child(child, *task),
                 Action::Ask(child, request) => channel(child).requests.borrow_mut().push_back(request),
                 Action::Kill(child) => channel(child).is_killed.set(true),
                 Action::Halt(child) => {

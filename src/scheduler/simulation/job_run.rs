@@ -113,7 +113,7 @@ impl Run<'_> {
             match self.child.edit(&self.job.key, |store| store.record.acquire(&store.now, &request)).await? {
                 Decision::Granted { grant, .. } => return Ok(Some(grant.fence)),
                 Decision::Queued { .. } if self.child.now() < deadline && self.may_start() => {
-                    self.child.sleep(SECOND).await
+                    self.child.sleep(SECOND).await;
                 }
                 Decision::Queued { .. } => {
                     self.release(&self.job.key, self.lease, None).await;

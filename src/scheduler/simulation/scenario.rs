@@ -97,7 +97,11 @@ impl Scenario {
                 Incident::Kill(down),
                 Incident::Crash(down),
             ]);
-            incidents.push((START.after(dice.up_to(STORM - down)), dice.pick(&[0, 1, 2]) % hosts, incident));
+            incidents.push((
+                START.after(dice.up_to(STORM.saturating_sub(down))),
+                dice.pick(&[0, 1, 2]) % hosts,
+                incident,
+            ));
         }
         incidents.sort_by_key(|(at, ..)| *at);
         let latency = Duration::from_millis(dice.pick(&[1, 50, 50, 200, 200, 900]));
