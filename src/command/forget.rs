@@ -79,8 +79,9 @@ impl Forgetting<'_> {
     /// Returns the record of a free key that has a past. Tells the user of any other key, and returns `None`.
     fn read(&mut self, key: &Key) -> Result<Option<Record>, StoreError> {
         let Self { settings, store, .. } = *self;
-        let record =
+        let mut record =
             connect::retry(settings, store, || store.inspect(key))?.unwrap_or_else(|| Record::new(key.clone()));
+        self.side_record(&record)?.inspect(|side| record.join(side));
         let leases: Vec<Holder> = record.holders.iter().filter(|holder| holder.pause.is_none()).cloned().collect();
         if !leases.is_empty() {
             let taken = messages::taken(key, &leases, 0, store.now());
@@ -104,12 +105,24 @@ impl Forgetting<'_> {
         let key = &record.key;
         let state = Forgotten { fence: record.fence, at: store.now() };
         if connect::retry(settings, store, || store.edit(Cx::default(), key, &Edit::Forget(state)))?.has_effect {
+            if let Some(side) = self.side_record(record)? {
+                let edit = Edit::Forget(Forgotten { fence: side.fence, ..state });
+                connect::retry(settings, store, || store.edit(Cx::default(), &side.key, &edit))?;
+            }
             messages::report(MessageCode::Forgotten, &format!("'{key}' is forgotten"));
         } else {
             log_error!(Busy, "'{key}' was acquired just now; only a free key can be forgotten: try again");
             self.note(Obstacle::Held);
         }
         Ok(())
+    }
+
+    /// Returns the record with the results of the commands that have run on.
+    fn side_record(&self, job: &Record) -> Result<Option<Record>, StoreError> {
+        if !job.may_have_side_leases() {
+            return Ok(None);
+        }
+        connect::retry(self.settings, self.store, || self.store.inspect(&Key::of_side_leases(&job.key)))
     }
 
     fn note(&mut self, obstacle: Obstacle) {

@@ -30,7 +30,8 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
     let store = connect::open(settings, OpenMode::Look)?;
     let filter = KeyFilter::Matching(patterns.clone());
     let if_job = |record: Record| record.schedule.is_some().then_some(record);
-    let ReadResult { records: jobs, gaps } = filter.fold(Reader::new(settings, &*store), Scope::Jobs, if_job)?;
+    let ReadResult { records: jobs, gaps } =
+        filter.fold(Reader::new(settings, &*store).with_side_leases(), Scope::Jobs, if_job)?;
     let now = store.now();
     // The job may be among the records that could not be read.
     let keys = || jobs.iter().map(|job| &job.key).chain(gaps.unreadable.keys());
@@ -49,7 +50,7 @@ pub(super) fn overdue(overdue: &args::Overdue, settings: &Settings) -> Result<Ex
         messages::report_ignored_success(job, now);
     }
     let states = jobs.iter().map(|job| JobState::of(job, now).with_grace(grace));
-    let late: Vec<JobState> = states.filter(|job| job.is_overdue()).collect();
+    let late: Vec<JobState> = states.filter(|job| job.lacks_success()).collect();
     if overdue.json {
         let jobs: Vec<Value> = late.iter().copied().map(job_json).collect();
         let report = json!({ "schema": SCHEMA, "store": store.identity(), "jobs": jobs, "unknown": unknown });

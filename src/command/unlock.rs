@@ -47,7 +47,7 @@ pub(super) fn unlock(unlock: &args::Unlock, settings: &Settings) -> Result<ExitS
     let read = || store.read_for_lease(Cx::default(), Query::Record(&key), lacks_lease);
     let mut record = connect::retry(settings, &*store, read)?.unwrap_or_else(|| Record::new(key.clone()));
     let side_key = Key::of_side_leases(&key);
-    if (record.schedule.is_some() || record.has_run_on())
+    if record.may_have_side_leases()
         && let Some(side) = connect::retry(settings, &*store, || store.inspect(&side_key))?
     {
         record.join(&side);

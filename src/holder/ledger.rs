@@ -200,7 +200,8 @@ impl Store for ListingStore {
         let decision = self.store.acquire(cx, key, request);
         match &decision {
             Ok(Decision::Granted { grant, .. }) => {
-                let is_job = level == request.lease && request.mode == Mode::Exclusive;
+                let is_job =
+                    level == request.lease && (request.mode == Mode::Exclusive || request.info.runs_on.is_some());
                 if is_job && let Some(entry) = find(&mut lock(&self.ledger.entries), level) {
                     let (info, at) = (request.info.clone(), BootInstant::now());
                     entry.grant = Some(JobGrant { fence: grant.fence, info, at });

@@ -91,7 +91,8 @@ impl Circumstances<'_> {
             return None;
         }
         let (time, reason) = reason(job, due);
-        let is_unstarted = job.is_unstarted();
+        // A run may die after it has got the key, and before it has recorded its start.
+        let is_unstarted = job.is_unstarted() && failure.is_none();
         let is_expired = job.may_have_succeeded();
         Some(Alarm {
             time,

@@ -52,8 +52,8 @@ pub(crate) enum Source {
     /// It is a `dlock run`.
     #[default]
     Run,
-    /// A loop has it in its crontab. The schedule keeps the directory of that loop, and the `--grace` of the line.
-    Loop { directory: Option<String>, grace: Option<Duration> },
+    /// A loop has it in its crontab. The schedule keeps the directory of that loop, and its `--grace` and `--overlap`.
+    Loop { directory: Option<String>, grace: Option<Duration>, overlaps: bool },
     /// A user runs a job of a crontab with `--run`.
     ByHand,
 }

@@ -140,6 +140,8 @@ pub(crate) struct Shortage {
     last_time: Timestamp,
     /// The first count since which the loop has always had its entry.
     present_since: Option<Timestamp>,
+    /// The first count of the loop, or the first one after an outage that has cost it a report.
+    working_since: Option<Timestamp>,
     /// For how long there have been too few hosts.
     lasted: Duration,
     /// Since when there have been enough hosts that are not ending.
@@ -213,6 +215,8 @@ impl Shortage {
         self.lasted = self.lasted_at(count);
         self.trend.note(count.hosts, now);
         self.present_since = Some(self.present_since.filter(|_| count.had_entry).unwrap_or(now).min(now));
+        let had_outage = self.last.is_none() && now.since(self.last_time) > HostReport::INTERVAL + TOLERANCE;
+        self.working_since = Some(self.working_since.filter(|_| !had_outage).unwrap_or(now).min(now));
         // The clock may have been set back.
         self.complete_since = count.is_complete.then(|| self.complete_since.unwrap_or(now).min(now));
         self.last = Some(count);
@@ -264,7 +268,8 @@ impl Shortage {
     /// Returns what the last count means for the alarm about a silent loop, for the alarm command with this `lock`.
     pub(crate) fn witness(&self, lock: &Key) -> Option<Witness> {
         let Headcount { now, is_short, .. } = self.last?;
-        Some(Witness { now, present_since: self.present_since?, is_short, last_alarm: self.known(lock).at })
+        let (present_since, working_since) = self.present_since.zip(self.working_since)?;
+        Some(Witness { now, present_since, working_since, is_short, last_alarm: self.known(lock).at })
     }
 
     /// Returns the messages for an alarm command that the loop has sent or seen. The store may have lost their marks.

@@ -12,9 +12,9 @@ use super::namesake::{Namesake, Namesakes};
 use super::registration::Registration;
 use super::{
     Alarm, AlarmRule, Calendar, Check, Clocks, GRACE, JobState, Line, Look, Memory, Message, Month, Rule, Sent, Sequel,
-    Stage, Timetable,
+    Source, Stage, Timetable,
 };
-use crate::model::{Event, Fence, Forgotten, HostTime, JobNote, OwnerInfo, Record, Schedule, Timestamp};
+use crate::model::{Event, Fence, Forgotten, HostTime, JobNote, Mark, OwnerInfo, Record, Schedule, Timestamp};
 
 /// The time between two polls of a job that has an alarm and is due.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -88,7 +88,9 @@ pub(crate) struct Repairs {
     pub(crate) schedule: Option<Schedule>,
     /// The dismissal of the times whose successes the store has lost.
     pub(crate) dismissal: Option<JobNote>,
-    pub(crate) namesake: Namesake,
+    pub(crate) marks: Vec<Mark>,
+    /// The host of an attempt with the command of another crontab, if it is time for a warning.
+    pub(crate) namesake: Option<String>,
 }
 
 impl Poller {
@@ -107,6 +109,12 @@ impl Poller {
     /// Plans a poll for now.
     pub(crate) const fn hurry(&mut self) {
         self.is_hurried = true;
+    }
+
+    /// Notes that the job has got another rule for its alarm. That rule does not reach far into the past.
+    pub(crate) const fn change_rule(&mut self) {
+        self.alarmed_since = None;
+        self.hurry();
     }
 
     /// Returns whether the job is due, as far as the loop knows.
@@ -188,8 +196,10 @@ impl Poller {
         if let Some(dismissal) = &dismissal {
             record.note_job(&now, dismissal);
         }
-        let namesake = self.namesakes.find(line, JobState::of(record, now)).unwrap_or_default();
-        for mark in &namesake.marks {
+        // The other hosts may have a later version of the file than a loop that is ending.
+        let namesake = if is_ending { None } else { self.namesakes.find(line, JobState::of(record, now)) };
+        let Namesake { host: namesake, mut marks } = namesake.unwrap_or_default();
+        for mark in &marks {
             record.raise(mark);
         }
 
@@ -203,8 +213,9 @@ impl Poller {
             (Some(rule), Rule::Scheduled(timetable)) => {
                 let recovery = self.recovery(rule, job).filter(|_| !job.is_overdue());
                 let (sent, watched_since) = (self.sent, self.watched_since);
-                let alarm = self.alarm(Circumstances { timetable, rule, sent, is_paused, watched_since }, job);
-                alarm.map(Message::Alarm).or(recovery)
+                let circumstances = Circumstances { timetable, rule, sent, is_paused, watched_since };
+                marks.extend(circumstances.mark_of_series(job));
+                self.alarm(circumstances, job).map(Message::Alarm).or(recovery)
             }
             _ => None,
         };
@@ -217,7 +228,7 @@ impl Poller {
         self.plan(rule.is_some(), clocks.host);
         self.deadline = Some(self.store_time(self.next).after(MAX_DELAY));
         let poll = Poll { poller: self, is_lost: lost.is_some(), message, conflict_since: job.conflict_since() };
-        (poll, Repairs { schedule, dismissal, namesake })
+        (poll, Repairs { schedule, dismissal, marks, namesake })
     }
 
     /// Notes a break before this poll. The grace of the job begins anew after a start of the loop or a pause.
@@ -276,10 +287,18 @@ fn missing_schedule(line: &Line, record: &Record, clocks: Clocks) -> Option<Sche
     if let Some((stored, due)) = job.schedule().zip(job.due())
         && (due > job.now || timetable.calendar.equals(stored) || job.is_tried())
     {
-        return None;
+        return with_directory(line, stored).filter(|_| timetable.calendar.equals(stored));
     }
     let check = Check { line, record, clocks, stage: Stage::Early, is_first: false, memory: Memory::default() };
     Registration::new(check, timetable, Coverage::of(job, &timetable.calendar)).with_future_times(job.now)
+}
+
+/// Returns the `stored` schedule with the directory of a loop's `line`, if another host has left that directory, and removed it.
+fn with_directory(line: &Line, stored: &Schedule) -> Option<Schedule> {
+    let Source::Loop { directory: Some(path), .. } = &line.source else { return None };
+    let mut terms = stored.crontab.clone().filter(|terms| !terms.has_directory(path))?;
+    terms.note_directory(&line.info.host, path);
+    Some(Schedule { crontab: Some(terms), ..stored.clone() })
 }
 
 /// The parts of a record that never go back. They show a loop that its store has lost data.

@@ -6,12 +6,7 @@
 use super::backlog::{Backlog, missed_under};
 use super::change::Coverage;
 use super::{Calendar, Check, JobState, OnBusy, Sent, Source, Stage, Timetable};
-use crate::model::{
-    CrontabTerms, EarlierSchedule, FirstTime, HostDirectory, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp,
-};
-
-/// How many different directories of loops a schedule keeps.
-const MAX_DIRECTORIES: usize = 16;
+use crate::model::{CrontabTerms, EarlierSchedule, FirstTime, MAX_AHEAD, Occurrence, RefusedRun, Schedule, Timestamp};
 
 /// A line beside the record of its job.
 #[derive(Clone, Copy)]
@@ -196,18 +191,13 @@ impl<'a> Registration<'a> {
     /// Returns the stored terms of the loops, with those of the line if a loop has it.
     fn crontab_terms(self) -> Option<Box<CrontabTerms>> {
         let stored = self.job.schedule().and_then(|stored| stored.crontab.clone());
-        let Source::Loop { directory, grace } = &self.check.line.source else { return stored };
+        let Source::Loop { directory, grace, overlaps } = &self.check.line.source else { return stored };
         let mut terms = stored.unwrap_or_default();
         terms.zone = self.timetable.calendar.zone().into();
         terms.grace_ms = grace.map(|grace| grace.as_millis().try_into().unwrap_or(u64::MAX));
-        // Hosts with the same directory share an entry, so that they do not store the schedule by turns.
-        if let Some(path) = directory
-            && terms.directories.iter().all(|known| known.path != *path)
-        {
-            let host = &self.check.line.info.host;
-            terms.directories.retain(|known| known.host != *host);
-            terms.directories.push(HostDirectory { host: host.clone(), path: path.clone() });
-            terms.directories.drain(..terms.directories.len().saturating_sub(MAX_DIRECTORIES));
+        terms.overlaps = *overlaps;
+        if let Some(path) = directory {
+            terms.note_directory(&self.check.line.info.host, path);
         }
         Some(terms)
     }

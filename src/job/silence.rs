@@ -9,8 +9,11 @@ use crate::model::{EventKind, Fence, HostReport, OwnerInfo, Record, Timestamp};
 /// For how long a silent loop is news. A store keeps the note of its alarm for longer than that.
 const MAX_AGE: Duration = Duration::from_hours(7 * 24);
 
-/// For how long a loop must have had its own entry. After an outage, the other loops get that long for their reports.
+/// For how long a loop must have had its own entry.
 const PRESENCE: Duration = Duration::from_mins(10);
+
+/// How long the other loops get for their reports after an outage. A loop whose login was refused tries it every 16 minutes.
+const TIME_TO_RETURN: Duration = Duration::from_mins(25);
 
 /// For how long the alarm waits while the group has too few hosts. The alarm for the group comes within that time.
 const TIME_FOR_GROUP: Duration = Duration::from_mins(90);
@@ -32,6 +35,8 @@ pub(crate) struct Witness {
     pub(crate) now: Timestamp,
     /// Since when the loop has had its own entry.
     pub(crate) present_since: Timestamp,
+    /// Since when it has had no outage.
+    pub(crate) working_since: Timestamp,
     /// Whether the group has too few hosts, and when it had its last alarm for that.
     pub(crate) is_short: bool,
     pub(crate) last_alarm: Timestamp,
@@ -59,7 +64,11 @@ impl SilentLoop {
     }
 
     /// Returns whether a `witness` has to send the alarm for this loop now.
-    pub(crate) fn needs_alarm(&self, Witness { now, present_since, is_short, last_alarm }: Witness) -> bool {
+    pub(crate) fn needs_alarm(&self, witness: Witness) -> bool {
+        let Witness { now, present_since, working_since, is_short, last_alarm } = witness;
+        if self.last_report < working_since && now.since(working_since) < TIME_TO_RETURN {
+            return false;
+        }
         let expired_at = self.last_report.after(HostReport::TTL);
         let awaits_group = is_short && now.since(expired_at.max(present_since)) < TIME_FOR_GROUP;
         now.since(present_since) >= PRESENCE && last_alarm < expired_at && !awaits_group

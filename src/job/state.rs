@@ -130,6 +130,20 @@ impl<'a> JobState<'a> {
         self.due().map_or_else(|| self.schedule().is_some(), |due| self.has_missed(due))
     }
 
+    /// Returns the last result if it is the failure of a command that has run on, unless it is dismissed.
+    ///
+    /// The job is not due for that time again. So it gets no further attempt, and only its next success ends the failure.
+    pub(crate) fn late_failure(self) -> Option<&'a Event> {
+        let end = self.record.may_have_side_leases().then(|| self.results().pop())??;
+        let time = end.info.runs_on.as_ref()?.occurrence.time;
+        (!end.is_success() && !self.is_dismissed(time)).then_some(end)
+    }
+
+    /// Returns whether `dlock overdue` lists the job.
+    pub(crate) fn lacks_success(self) -> bool {
+        self.is_overdue() || self.late_failure().is_some()
+    }
+
     /// Returns whether a scheduled time without a success has passed by more than the grace.
     ///
     /// A time that can get no success any more needs no grace.
@@ -287,6 +301,8 @@ impl<'a> JobState<'a> {
             Standing::Overdue
         } else if self.conflict_since().is_some() {
             Standing::Conflict
+        } else if self.late_failure().is_some() {
+            Standing::Failed
         } else if self.present_run().is_some() {
             Standing::Running
         } else if !is_dismissed && last_run.is_some_and(|end| end.result() != Some(RunResult::Ok)) {

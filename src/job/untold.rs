@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::alarm::Circumstances;
 use super::{Alarm, JobState, Reason};
-use crate::model::{Event, EventKind, Timestamp};
+use crate::model::{Event, EventKind, Mark, MarkName, Timestamp};
 
 /// By how much the clocks of a fleet usually differ at most.
 const SKEW: Duration = Duration::from_secs(3);
@@ -25,7 +25,8 @@ impl Circumstances<'_> {
         if self.is_paused || job.now < earliest {
             return None;
         }
-        for part in job.results().split_inclusive(|end| end.is_success()).rev() {
+        let results = job.results();
+        for part in results.split_inclusive(|end| end.is_success()).rev() {
             let success = part.last().copied().filter(|end| end.is_success());
             let series = Series { failures: &part[..part.len() - usize::from(success.is_some())], success };
             let end = success.map_or(job.now, |success| success.at);
@@ -34,6 +35,10 @@ impl Circumstances<'_> {
             }
             let open = series.failures.iter().filter(|failure| !job.is_dismissed(self.time_of(job, failure)));
             let Some(due) = open.clone().map(|failure| self.time_of(job, failure)).min() else { continue };
+            // The first failures of the oldest series may have left the record.
+            let marked =
+                failing_since(job).filter(|time| part[0].fence == results[0].fence && !job.is_dismissed(*time));
+            let due = marked.map_or(due, |marked| marked.min(due));
             if end.since(due) < self.rule.after {
                 continue;
             }
@@ -44,6 +49,24 @@ impl Circumstances<'_> {
             }
         }
         None
+    }
+
+    /// Returns the mark for the beginning of the last series, if `--alarm-after` needs one.
+    ///
+    /// Under `--overlap` a job is not due after its failure, and its record has only a few results.
+    pub(super) fn mark_of_series(self, job: JobState) -> Option<Mark> {
+        if self.rule.after.is_zero() || !job.record.overlaps() {
+            return None;
+        }
+        let results = job.results();
+        let is_open = |end: &&&Event| !end.is_success() && !job.is_dismissed(self.time_of(job, end));
+        let last = results.iter().rposition(|end| is_open(&end))?;
+        let first = results[..last].iter().rposition(|end| !is_open(&end)).map_or(0, |before| before + 1);
+        if first == 0 && failing_since(job).is_some_and(|time| !job.is_dismissed(time)) {
+            return None;
+        }
+        let mark = MarkName::FailingSince.at(self.time_of(job, results[first]).micros());
+        (!job.record.has_reached(&mark)).then_some(mark)
     }
 
     /// Returns the scheduled time of an attempt.
@@ -102,4 +125,8 @@ impl Circumstances<'_> {
             previous: self.sent,
         }
     }
+}
+
+fn failing_since(job: JobState) -> Option<Timestamp> {
+    job.record.rank_of(MarkName::FailingSince).filter(|_| job.record.overlaps()).map(Timestamp::from_micros)
 }

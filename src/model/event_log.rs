@@ -55,14 +55,6 @@ impl EventLog {
         }
     }
 
-    /// Returns whether the JSON of an event has this text. Parses no event.
-    pub(super) fn has_text(&self, text: &str) -> bool {
-        match &self.texts {
-            Some(texts) => texts.iter().any(|event| event.get().contains(text)),
-            None => serde_json::to_string(&**self).is_ok_and(|events| events.contains(text)),
-        }
-    }
-
     /// Returns the JSON of a record without its events, if they have exactly the text of this list.
     ///
     /// The events are most of a record. A caller that still has them need not scan them again.

@@ -140,6 +140,8 @@ pub(crate) enum MarkName<'a> {
     RecoveryPromised,
     /// The moment up to which the alarms have had their recovery, or get none.
     AlarmClosed,
+    /// The first scheduled time of the last failures in a row, under `--overlap` and `--alarm-after`.
+    FailingSince,
 
     /// The first scheduled time in a row for which loops have found the command of another crontab.
     ConflictSince,
@@ -184,6 +186,7 @@ impl fmt::Display for MarkName<'_> {
             Self::Reminded => f.write_str("reminded"),
             Self::RecoveryPromised => f.write_str("recovery promised"),
             Self::AlarmClosed => f.write_str("alarm closed"),
+            Self::FailingSince => f.write_str("failing since"),
             Self::ConflictSince => f.write_str("conflict since"),
             Self::ConflictSeen => f.write_str("conflict seen"),
             Self::Late => f.write_str("late"),

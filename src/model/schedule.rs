@@ -52,10 +52,31 @@ pub(crate) struct CrontabTerms {
     /// The `--grace` of the job in milliseconds, if it has that option.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) grace_ms: Option<u64>,
+    /// Whether the job has `--overlap`, so that readers have to look for its side leases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) overlaps: bool,
     /// The name of the zone that the loops use. A line outside of their crontab may have stored another one in the schedule.
     pub(crate) zone: String,
     #[serde(flatten)]
     pub(crate) unknown: Unknown,
+}
+
+impl CrontabTerms {
+    /// How many different directories a schedule keeps.
+    const MAX_DIRECTORIES: usize = 16;
+
+    pub(crate) fn has_directory(&self, path: &str) -> bool {
+        self.directories.iter().any(|known| known.path == path)
+    }
+
+    /// Notes the directory of the loop on a `host`. Hosts with the same one share an entry, so that they do not store it by turns.
+    pub(crate) fn note_directory(&mut self, host: &str, path: &str) {
+        self.directories.retain(|known| known.host != host || known.path == path);
+        if !self.has_directory(path) {
+            self.directories.push(HostDirectory { host: host.into(), path: path.into() });
+            self.directories.drain(..self.directories.len().saturating_sub(Self::MAX_DIRECTORIES));
+        }
+    }
 }
 
 /// The working directory of the loop on a host.

@@ -285,16 +285,35 @@ impl Tally {
         Some(tally)
     }
 
-    /// Returns the tally with the `failure` of a command that has run on, in place of the success at its release.
-    pub(super) fn with_late_failure(&self, released_at: Timestamp, failure: &Event) -> Self {
+    /// Returns the tally in which commands that have run on count by their results, and not as successes.
+    ///
+    /// The `side` tally has those that have ended, and `results` are the last of them. The others were released at the times `running`.
+    pub(super) fn with_side_leases(&self, side: &Self, results: &[Event], running: &[Timestamp]) -> Self {
         let mut tally = self.clone();
-        for period in Unit::ALL.map(|unit| unit.period_at(released_at)) {
-            let counts = tally.counts(period);
-            if counts.ok > 0 {
-                tally.periods.set(period, &Counts { ok: counts.ok - 1, ..counts }.to_string(), "");
+        for unit in Unit::ALL {
+            let newest = self.periods.newest(unit).start().max(side.periods.newest(unit).start());
+            let periods: Vec<Period> = unit.last(unit.kept(), newest).collect();
+            // The release of a command may lie in an earlier period than its end.
+            let mut excess = 0;
+            for period in periods.into_iter().rev() {
+                let (counts, Counts { failed, lost, .. }) = (tally.counts(period), side.counts(period));
+                excess += failed + lost + running.iter().filter(|at| period.span().contains(at)).count() as u64;
+                if excess > 0 {
+                    let ok = counts.ok.saturating_sub(excess);
+                    excess -= counts.ok - ok;
+                    let counts = Counts { ok, failed: counts.failed + failed, lost: counts.lost + lost, ..counts };
+                    tally.periods.set(period, &counts.to_string(), "");
+                }
             }
         }
-        tally.add(&Event { at: released_at, ..failure.clone() });
+        tally.failed = tally.failed.saturating_add(side.failed);
+        for failure in &side.failures {
+            let result = results.iter().find(|result| result.at == failure.at);
+            let (fence, micros) = result.map_or((failure.fence, failure.micros), |end| (end.fence, end.micros));
+            tally.failures.push(Failure { fence, micros, ..failure.clone() });
+        }
+        tally.failures.sort_by_key(|failure| failure.at);
+        tally.failures.drain(..tally.failures.len().saturating_sub(MAX_FAILURES));
         tally
     }
 

@@ -78,7 +78,9 @@ impl Plan {
     /// Turns the run of a job that has succeeded into a plain run.
     pub(super) fn leave_schedule(&mut self) {
         self.variables.extend(self.job.take().iter().flat_map(Job::environment));
-        self.options.request.requester.is_scheduled = false;
+        let request = &mut self.options.request;
+        request.requester.is_scheduled = false;
+        request.requester.job_of = Some(request.key.clone());
     }
 
     /// Resolves the arguments. Looks for lints only if it gets the `global` options.
@@ -226,7 +228,7 @@ impl Plan {
 fn check_directory(key: &Key, stored: Option<&Schedule>) -> Result<(), ExitError> {
     let Some(terms) = stored.and_then(|stored| stored.crontab.as_deref()) else { return Ok(()) };
     let here = config::working_directory();
-    if terms.directories.iter().any(|known| Some(&known.path) == here.as_ref()) {
+    if here.is_some_and(|here| terms.has_directory(&here)) {
         return Ok(());
     }
     let own_host = config::info(None, None).host;

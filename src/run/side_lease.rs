@@ -22,6 +22,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two requests. A refusal may be that of a login, so the time then doubles.
 const RETRY: Duration = Duration::from_secs(3);
 
+/// For how many milliseconds dlock tries to record a success.
+const LATE_RESULT_MS: u64 = 86_400_000;
+
 /// What a side lease needs.
 #[derive(Clone)]
 pub(super) struct SideTerms {
@@ -127,6 +130,11 @@ impl SideLease {
 
     /// Releases the lease with the result of the command, if that counts.
     pub(super) fn release(mut self, exit: Option<&CommandExit>) {
+        // So a success counts also if it reaches the store only after the end of the lease.
+        let mark =
+            |exit: &CommandExit| CommandExit { once_per: true, once_per_ms: Some(LATE_RESULT_MS), ..exit.clone() };
+        let exit = exit.map(mark);
+        let exit = exit.as_ref();
         let is_lost = |leases: &mut LeaseSet| {
             leases.is_empty() || acquire::release_each(leases, &|_| exit.cloned(), false).is_some()
         };
@@ -135,6 +143,10 @@ impl SideLease {
             self.acquire();
             if is_lost(&mut self.leases) {
                 log_warn!(NotReleased, "cannot record the result of the command that has run on");
+                // The process that releases what is left tries again.
+                if let Some(ledger) = &self.terms.ledger {
+                    ledger.set_exits(&|key| exit.filter(|_| *key == self.terms.key).cloned());
+                }
             }
         }
         self.terms.store.connections().close();

@@ -204,7 +204,7 @@ impl Sender {
     }
 
     /// Returns the lines that say what to do about a job.
-    pub(super) fn remedy(&self, key: &Key, reason: Reason) -> String {
+    pub(super) fn remedy(&self, key: &Key, Alarm { reason, is_expired, .. }: Alarm) -> String {
         let Self { host, user, command } = self;
         let key = quote(key.as_str());
         let stop = if reason == Reason::Running {
@@ -213,7 +213,11 @@ impl Sender {
             String::new()
         };
         if reason == Reason::RanOn {
-            return plain(&format!("To run it again, as {user} on {host}: {command} --run {key} --again"));
+            let doubt = if is_expired { "Its result is unknown, so check whether it has done its work.\n" } else { "" };
+            return plain(&format!(
+                "{doubt}To run it again, as {user} on {host}: {command} --run {key} --again\n\
+                 To give it up, with DLOCK_STORE as for the crontab: dlock dismiss {key}"
+            ));
         }
         plain(&format!(
             "{stop}To run it again, as {user} on {host}: {command} --run {key}\n\

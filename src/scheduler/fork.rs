@@ -186,7 +186,8 @@ pub(super) fn read_side_leases<'a>(
     store: &dyn Store,
     jobs: impl Iterator<Item = (&'a Job, &'a Result<Record, StoreError>)>,
 ) -> BTreeMap<Key, Record> {
-    let may_have_any = |job: &Job, record: &Record| job.alarm.is_some() && (job.overlaps() || record.has_run_on());
+    let may_have_any =
+        |job: &Job, record: &Record| job.alarm.is_some() && (job.overlaps() || record.may_have_side_leases());
     let jobs = jobs.filter(|(job, record)| record.as_ref().is_ok_and(|record| may_have_any(job, record)));
     let (names, keys): (Vec<Key>, Vec<Key>) =
         jobs.map(|(job, _)| (job.key.clone(), Key::of_side_leases(&job.key))).unzip();

@@ -122,14 +122,14 @@ impl Question {
         side.inspect(|side| record.join(side));
         let (rule, is_ending) = (job.alarm_rule(), health.is_ending);
         let polled = Polled { line: &job.line, rule, clocks, look: look.as_ref(), has_paused_key, is_ending };
-        let (poll, Repairs { schedule, dismissal, namesake }) = self.poller.poll(polled, &mut record);
+        let (poll, Repairs { schedule, dismissal, marks, namesake }) = self.poller.poll(polled, &mut record);
 
         let replaced = stored.filter(|_| schedule.is_some());
         let trial = (self.had_fault && schedule.is_none()).then(|| MarkName::WriteTest.at(clocks.store.micros()));
         let mark = look.as_ref().and_then(|look| look.mark.clone()).or(trial);
         let mut writes = Vec::from_iter(schedule.map(Edit::SetSchedule));
         writes.extend(dismissal.map(Edit::NoteJob));
-        writes.extend(mark.into_iter().chain(namesake.marks).map(Edit::mark));
+        writes.extend(mark.into_iter().chain(marks).map(Edit::mark));
 
         let state = JobState::of(&record, clocks.store);
         let found = Found {
@@ -140,7 +140,7 @@ impl Question {
             text: poll.message.map(|message| alarm_text::of_message(job, state, message)),
             has_own_zone: self.zone.as_ref().is_some_and(|zone| zone.is_stored(state)),
         };
-        Inspection { job, writes, answer: Answer::Found(Box::new(found)), look, replaced, namesake: namesake.host }
+        Inspection { job, writes, answer: Answer::Found(Box::new(found)), look, replaced, namesake }
     }
 
     fn other_zone(&self, job: &Job, state: JobState) -> Option<Answer> {

@@ -103,13 +103,13 @@ impl Driver<'_> {
             self.step(event);
         }
         self.notice_new_login();
-        let next_read = (!self.machine.is_ending()).then(|| self.reload());
+        let next_read = self.reload();
         self.step(Event::Tick);
         let wake_at = self.wake_at?;
         if !self.children.events.is_empty() {
             return Some(BootInstant::now());
         }
-        Some(next_read.map_or(wake_at, |at| at.min(wake_at)))
+        Some(next_read.min(wake_at))
     }
 
     fn step(&mut self, event: Event) {

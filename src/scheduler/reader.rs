@@ -288,7 +288,7 @@ impl<'a> Reader<'a> {
             retry_after,
             programs: None,
             emptied_file: None,
-            source: Source::Loop { directory: self.directory.clone(), grace },
+            source: Source::Loop { directory: self.directory.clone(), grace, overlaps: options.overlaps },
         };
         let zone = settings.time_zone.map(|zone| zone.value);
         Ok(Job {

@@ -72,8 +72,8 @@ pub(super) fn start(jobs: &Jobs, task: &ReportTask) -> io::Result<fork::Child> {
 /// Returns the jobs of each alarm command, by its lock for the alarms about a `group`. The record of that lock has their marks.
 pub(super) fn audiences(jobs: &Jobs, group: &Key) -> BTreeMap<Key, Vec<Key>> {
     let commands = by_notifier(jobs.all.iter(), false);
-    // The only command needs no name. So it may be edited, and differ from host to host.
-    let is_single = commands.len() == 1;
+    // The only command needs no name. So it may be edited, and differ from host to host. But all crontabs share `NO_GROUP`.
+    let is_single = commands.len() == 1 && group.as_str() != HostReport::NO_GROUP;
     let lock = |command: &OsStr| {
         let name = if is_single { &[] } else { command.as_encoded_bytes() };
         Key::of_alarm(&[group.as_str().as_bytes(), b"\n", name].concat())

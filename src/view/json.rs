@@ -75,7 +75,7 @@ pub(crate) fn schedule_json(job: JobState) -> Option<Value> {
         "next": job.due().map(time),
         "last_success": success,
         "last_attempt": LastAttempt::of(job).as_ref().map(attempt_json),
-        "last_failure": job.last_failure().map(|end| attempt_json(&LastAttempt::ended(end))),
+        "last_failure": job.last_failure().or_else(|| job.late_failure()).map(|end| attempt_json(&LastAttempt::ended(end))),
         "dismissed_until": job.dismissed_until().map(time),
         "tried": job.is_tried(),
         "attempts": job.attempts(),

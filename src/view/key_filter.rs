@@ -97,7 +97,7 @@ impl KeyFilter {
                 let runs = record.holders.iter().filter_map(|holder| holder.info.runs_on.as_ref());
                 unlisted.extend(runs.map(|run| run.job.clone()).filter(|job| self.includes(job)));
             }
-            if reader.has_side_leases && self.may_have_side_leases(&record) {
+            if reader.has_side_leases && record.may_have_side_leases() {
                 jobs.push(record);
             } else if reader.has_host_groups || !record.key.has_only_entries() || self.includes(&record.key) {
                 keep(record, &mut kept);
@@ -116,16 +116,6 @@ impl KeyFilter {
             _ => kept.sort_unstable_by(|(one, _), (other, _)| one.cmp(other)),
         }
         Ok(ReadResult { records: kept.into_iter().map(|(_, part)| part).collect(), gaps })
-    }
-
-    /// Returns whether to read the side leases of a record. Later runs may have pushed the release of a command out of it.
-    fn may_have_side_leases(&self, record: &Record) -> bool {
-        let is_named = || match self {
-            Self::Named(names) | Self::NamedOrMatching { names, .. } => names.contains(&record.key),
-            Self::Matching(patterns) => patterns.iter().any(|pattern| pattern == record.key.as_str()),
-            Self::Awaited(_) | Self::Every { .. } => false,
-        };
-        record.has_run_on() || record.schedule.as_ref().is_some_and(|it| it.crontab.is_some()) && is_named()
     }
 
     fn join_side_leases(&self, reader: Reader, jobs: &mut [Record], gaps: &mut Gaps) -> Result<(), StoreError> {

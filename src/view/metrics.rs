@@ -122,7 +122,8 @@ const FAMILIES: [Family; 16] = [
             // A command that was asked to end and exited with 0 counts here, but not for `--once-per`.
             let exited =
                 |event: &&Event| event.ending.as_ref().is_some_and(|ending| ending.exit == Some(0) && !ending.also);
-            let times = record.events.iter().filter(exited).chain(record.last_success()).map(|event| event.at);
+            let ends = record.events.iter().filter(exited).chain(record.last_success());
+            let times = ends.filter(|end| !end.has_run_on()).map(|end| end.at);
             times.chain(record.secondary_success).max().map(timestamp)
         },
     },
@@ -164,13 +165,13 @@ const JOB_FAMILIES: [Family; 4] = [
         name: "dlock_overdue",
         kind: Kind::Gauge,
         help: "1 if dlock overdue lists the job with the same --grace, otherwise 0.",
-        value: |job| job.schedule().map(|_| number(job.is_overdue().into())),
+        value: |job| job.schedule().map(|_| number(job.lacks_success().into())),
     },
     Family {
         name: "dlock_scheduled_success_timestamp_seconds",
         kind: Kind::Seconds,
         help: "When a scheduled run last succeeded, in Unix time; missing before its first success.",
-        value: |job| job.success().map(|success| timestamp(success.end.at)),
+        value: |job| job.finished_success().map(|success| timestamp(success.end.at)),
     },
     Family {
         name: "dlock_next_scheduled_timestamp_seconds",
@@ -202,7 +203,7 @@ pub(crate) fn print(reader: Reader, filter: &KeyFilter, grace: Option<Duration>)
         }
         (record.key != Key::pauses()).then(|| Row::of(JobState::of(&record, store.now()).with_grace(grace)))
     };
-    let reader = reader.of_all_parts().with_host_groups();
+    let reader = reader.of_all_parts().with_host_groups().with_side_leases();
     let rows = filter.fold(reader, Scope::All, to_row)?.records;
     let has_jobs = rows.iter().any(|row| row.values.len() > FAMILIES.len());
     for (index, family) in families(has_jobs).enumerate() {

@@ -7,6 +7,7 @@ use super::json::{millis, schedule_json};
 use super::lease_end::LeaseEnd;
 use super::messages;
 use crate::job::JobState;
+use crate::model::{Event, Timestamp};
 use crate::output::{Column, Narrowing, Table};
 
 /// The columns of the table, which has a row for each job.
@@ -33,7 +34,7 @@ const NARROWING: [Narrowing; 8] = [
 ];
 
 pub(crate) fn job_json(job: JobState) -> Value {
-    let late = job.due().map(|due| millis(job.now.since(due)));
+    let late = missed_time(job).map(|due| millis(job.now.since(due)));
     json!({ "key": job.record.key.as_str(), "late_ms": late, "schedule": schedule_json(job) })
 }
 
@@ -41,9 +42,10 @@ pub(crate) fn table(jobs: &[JobState]) -> Table {
     let mut table = Table::new(&COLUMNS).narrowed_by(&NARROWING).with_keys();
     for &job in jobs {
         let attempt = LastAttempt::of(job).filter(|_| job.is_tried());
+        let attempt = only_failure(job).map(LastAttempt::ended).or(attempt);
         let cells = [
             Some(job.record.key.to_string()),
-            job.due().map(messages::local_time),
+            missed_time(job).map(messages::local_time),
             Some(result(job, attempt.as_ref())),
             Some(attempts(job)),
             attempt.as_ref().map(|attempt| messages::local_time(attempt.at)),
@@ -53,6 +55,15 @@ pub(crate) fn table(jobs: &[JobState]) -> Table {
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".into())));
     }
     table
+}
+
+/// Returns the failure of a command that has run on, if the job is listed only for that.
+fn only_failure(job: JobState<'_>) -> Option<&Event> {
+    job.late_failure().filter(|_| !job.is_overdue())
+}
+
+fn missed_time(job: JobState) -> Option<Timestamp> {
+    only_failure(job).and_then(|end| Some(end.info.runs_on.as_ref()?.occurrence.time)).or_else(|| job.due())
 }
 
 /// Returns what has become of the last `attempt` since the job was due. A later attempt does not hide a failure.

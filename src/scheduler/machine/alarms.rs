@@ -139,7 +139,7 @@ impl Alarms {
         if let Some((_, output)) = self.outputs.get(key).filter(|(fence, _)| Some(*fence) == alarm.failure) {
             text.output.clone_from(output);
         }
-        text.remedy = self.sender.remedy(key, alarm.reason);
+        text.remedy = self.sender.remedy(key, alarm);
         let notification = Notification::of_job(key.clone(), message, text);
         if !alarm.is_unstarted {
             self.outbox.post(notification);

@@ -122,7 +122,7 @@ pub(super) fn read_again(probe: ChildId, keys: &[Key], effects: &mut Effects) {
 /// The first delay, and the longest one.
 const DELAYS: [Duration; 2] = [Duration::from_secs(60), Duration::from_mins(32)];
 
-/// The longest delay with `DLOCK_HOSTS`. After a repair, all hosts must be back before the first one misses the others.
+/// The longest delay of a loop that reports. After a repair, all hosts must be back before the first one misses the others.
 const LONGEST_IN_GROUP: Duration = Duration::from_mins(16);
 
 /// The delays since the store has last accepted the login. By default there is none.
@@ -142,6 +142,7 @@ impl Login {
     /// Notes a refusal. `is_idle` tells that no job has needed the store.
     pub(super) fn refuse(&mut self, is_idle: bool, jobs: &Jobs, now: HostTime) {
         let backoff = if is_idle { &mut self.idle } else { &mut self.all };
-        backoff.double(if jobs.hosts.is_some() { [DELAYS[0], LONGEST_IN_GROUP] } else { DELAYS }, now);
+        let reports = jobs.hosts.is_some() || jobs.all.iter().any(|job| job.checksum_in_report().is_some());
+        backoff.double(if reports { [DELAYS[0], LONGEST_IN_GROUP] } else { DELAYS }, now);
     }
 }

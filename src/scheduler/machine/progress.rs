@@ -55,6 +55,16 @@ impl JobProgress {
         }
     }
 
+    /// Returns the progress of a line that a reload has added. The line takes the zone that the `old` ones follow.
+    pub(super) fn of_added_line(index: usize, job: &mut Job, old: &Jobs, now: HostTime) -> Self {
+        let name = |job: &Job| job.own_zone.as_ref().map(|zone| zone.name.clone());
+        let own = name(job);
+        if own.is_some() {
+            job.follow(old.all.iter().filter(|other| name(other) == own).find_map(Job::followed_zone));
+        }
+        Self { has_new_zone: false, ..Self::new(index, job, Agenda::of_added_line(now), now) }
+    }
+
     /// Follows a reload that has replaced the `old` line of the job. Returns whether a look at the old line is outdated.
     pub(super) fn reload(&mut self, old: &Job, new: &mut Job, now: HostTime) -> bool {
         if old.own_zone.as_ref().map(|zone| &zone.name) == new.own_zone.as_ref().map(|zone| &zone.name) {
@@ -62,10 +72,10 @@ impl JobProgress {
         } else {
             self.has_new_zone = true;
         }
-        if old.alarm_rule() != new.alarm_rule() {
-            self.poller.hurry();
-        }
         let Timetable { calendar, limits } = old.timetable();
+        if old.alarm_rule() != new.alarm_rule() || *limits != new.timetable().limits {
+            self.poller.change_rule();
+        }
         if !calendar.is_identical(&new.timetable().calendar, now.reading()) {
             self.begin_anew(now);
         } else if *limits != new.timetable().limits || old.line.source != new.line.source {

@@ -10,6 +10,17 @@
 //!
 //! Each state but the first has a deadline, so no lost message and no frozen child can keep a job in it. A command that runs is no
 //! state of its job: the job rests, and may get a look for its next time meanwhile. Polls and alarms go on in all states.
+//!
+//! | state      | its deadline                                                          | then                         |
+//! |------------|-----------------------------------------------------------------------|------------------------------|
+//! | Looking    | the probe has been silent for `--store-timeout` and a minute          | Resting, as after an error   |
+//! | Waiting    | a fifth of the window is over                                         | Starting                     |
+//! | Confirming | a second                                                              | Starting                     |
+//! | Overtaken  | ten seconds                                                           | Resting, with a look at once |
+//! | Starting   | a minute, twice `--store-timeout`, and the wait of `--replace`        | Resting, with a look at once |
+//!
+//! A *place* is the permission to start. A loop has only a few, so that the jobs of one minute spread over the hosts. An edit of the
+//! line, or the end of the loop, takes a job from each state before Starting back to Resting. `runs.rs` follows a run after its start.
 
 use std::time::Duration;
 

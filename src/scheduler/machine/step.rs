@@ -89,6 +89,7 @@ impl Machine {
         &self.jobs
     }
 
+    #[cfg(test)]
     pub(in crate::scheduler) const fn is_ending(&self) -> bool {
         self.ending.is_some()
     }
@@ -551,7 +552,7 @@ impl Machine {
             if state.as_mut().is_some_and(|state| state.reload(&self.jobs.all[state.index], job, now)) {
                 changed.push(job.key.clone());
             }
-            let state = state.unwrap_or_else(|| JobProgress::new(index, job, Agenda::of_added_line(now), now));
+            let state = state.unwrap_or_else(|| JobProgress::of_added_line(index, job, &self.jobs, now));
             self.states.insert(job.key.clone(), JobProgress { index, ..state });
         }
         Rc::make_mut(&mut self.jobs).replace(jobs);

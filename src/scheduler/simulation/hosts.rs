@@ -171,8 +171,8 @@ impl<'a> Host<'a> {
         let Some(running) = &mut self.running else { return };
         match event {
             Event::Gone(child, _) => drop(running.channels.remove(&child)),
-            // A second signal would stop the commands, and the loop reads no file while it ends.
-            Event::EndRequest(_) | Event::Reload(_) if running.machine.is_ending() => return,
+            // A second signal would stop the commands.
+            Event::EndRequest(_) if running.machine.is_ending() => return,
             _ => {}
         }
         for action in running.machine.step(event, world.moment(self.number)) {

@@ -58,6 +58,13 @@ fn check_scenarios(count: u64) -> BTreeSet<&'static str> {
 }
 
 #[test]
+fn a_run_that_dies_before_its_start_and_a_long_outage_give_the_right_alarms() {
+    let faults: Vec<String> =
+        [(77, 98), (77, 141)].into_iter().filter_map(|(seed, number)| play(seed, number).err()).collect();
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+}
+
+#[test]
 fn the_loop_forgets_no_job_in_ten_scenarios() {
     check_scenarios(10);
 }

@@ -51,7 +51,11 @@ pub(super) fn check(scenario: &Scenario, log: &Log) -> Result<(), String> {
             };
             for (fault, find) in PROPERTIES {
                 if let Some(moment) = find(&past) {
-                    return Err(format!("{}: '{key}' {fault}\n{}", show(moment), describe(&past, log, moment)));
+                    return Err(format!(
+                        "{}: '{key}' {fault}\n{}",
+                        show(moment),
+                        describe(scenario, &past.attempts, log, moment)
+                    ));
                 }
             }
         }
@@ -148,6 +152,9 @@ fn false_recovery(past: &Past) -> Option<Timestamp> {
 /// Checks that a host gets an alarm if it stays silent while another one works, and only after it has been silent.
 fn check_silent_hosts(scenario: &Scenario, log: &Log) -> Result<(), String> {
     let alarms = || log.messages.iter().filter(|it| it.reason == "hosts");
+    let fail = |at, life: &Life, fault| {
+        Err(format!("{}: {} {fault}\n{}", show(at), life.host, describe(scenario, &[], log, at)))
+    };
     for life in log.lives.iter().filter(|life| life.is_killed && life.span.end.since(life.span.start) > REACTION) {
         let span = life.span.end.before(REACTION)..life.span.end.after(HostReport::TTL + REACTION * 2);
         let is_back =
@@ -159,33 +166,33 @@ fn check_silent_hosts(scenario: &Scenario, log: &Log) -> Result<(), String> {
             && has_store
             && !alarms().any(|it| span.contains(&it.at) && it.summary.contains(&life.host))
         {
-            return Err(format!("{}: {} dies without an alarm", show(life.span.end), life.host));
+            return fail(life.span.end, life, "dies without an alarm");
         }
     }
     for alarm in alarms() {
         let is_alive = |life: &&Life| life.span.start.after(REACTION) < alarm.at && alarm.at < life.span.end;
         if let Some(life) = log.lives.iter().filter(is_alive).find(|life| alarm.summary.contains(&life.host)) {
-            return Err(format!("{}: {} is alive, but gets an alarm", show(alarm.at), life.host));
+            return fail(alarm.at, life, "is alive, but gets an alarm");
         }
     }
     Ok(())
 }
 
 /// Returns the scenario, and the events around a moment.
-fn describe(past: &Past, log: &Log, around: Timestamp) -> String {
-    let Scenario { crontab, latency, outages, .. } = past.scenario;
+fn describe(scenario: &Scenario, attempts: &[&Attempt], log: &Log, around: Timestamp) -> String {
+    let Scenario { crontab, latency, outages, .. } = scenario;
     let mut lines = log.lines.clone();
     lines.extend(outages.iter().map(|outage| (outage.start, format!("outage until {}", show(outage.end)))));
     lines.extend(
         log.lives.iter().map(|life| (life.span.start, format!("{} runs until {}", life.host, show(life.span.end)))),
     );
-    for Attempt { time, began, ended, is_success, has_run_on, .. } in &past.attempts {
+    for Attempt { time, began, ended, is_success, has_run_on, .. } in attempts {
         let text =
             format!("start for {} until {}; success: {is_success}, ran on: {has_run_on}", show(*time), show(*ended));
         lines.push((*began, text));
     }
     lines.retain(|(at, _)| at.distance(around) < REACTION * 2);
-    lines.extend(past.messages.iter().map(|it| (it.at, format!("message: {}", it.summary))));
+    lines.extend(log.messages.iter().map(|it| (it.at, format!("message: {}", it.summary))));
     lines.sort_by_key(|(at, _)| *at);
     let lines: Vec<String> = lines.iter().map(|(at, text)| format!("{} {text}", show(*at))).collect();
     format!("{crontab}latency {latency:?}\n{}", lines.join("\n"))

@@ -82,7 +82,11 @@ fn a_run_by_hand_needs_the_directory_of_one_of_the_loops(store: &Store) {
     by_hand(&other).says(64, &[&format!("on web1 starts 'k' in the directory '{}'; change to", first.display())]);
     assert!(!other.join("mark").exists());
 
-    let _second = start("web2", &second);
+    let second_loop = start("web2", &second);
     wait_for("the second directory", || by_hand(&second).status.code() == Some(1));
     by_hand(&first).says(1, &["'k' has failed: exit 1"]);
+
+    second_loop.stop();
+    let _moved = start("web2", &first);
+    wait_for("the end of the second directory", || by_hand(&second).status.code() == Some(64));
 }

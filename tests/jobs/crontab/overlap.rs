@@ -94,6 +94,49 @@ fn a_failure_counts_after_a_later_success() {
     assert!(hosts.run(&["history", "k"]).stdout.contains("exit 4"));
 }
 
+/// Lets the command for this minute run on, and fail then. The commands for all earlier minutes have done the same.
+fn fail_late(hosts: &Hosts, running: &Loop, minute: usize) {
+    wait_for("the command", || hosts.store.path("hold").exists());
+    hosts.set(&format!("03:{minute:02}:31"));
+    running.await_count("runs on", minute + 1);
+    fs::remove_file(hosts.store.path("hold")).expect("the command runs");
+    running.await_count("has failed", minute + 1);
+}
+
+#[test]
+fn all_views_show_a_late_failure_until_it_is_dismissed() {
+    let store = Store::new();
+    let (hosts, running) = start(&store, "", &format!("{HOLD}; exit 3"));
+    fail_late(&hosts, &running, 0);
+    assert_has(&hosts.run(&["overdue", "k"]).stdout, &["03:00", "exit 3"]);
+    let overdue = assert_schema("overdue", &hosts.run(&["overdue", "k", "--json"]).stdout);
+    assert_eq!(overdue["jobs"][0]["schedule"]["last_failure"]["exit"], 3);
+    let metrics = hosts.run(&["metrics"]).stdout;
+    assert_has(&metrics, &["dlock_overdue{key=\"k\"} 1", "dlock_failures_total{key=\"k\"} 1"]);
+    assert!(!metrics.contains("success_timestamp_seconds{key=\"k"), "{metrics}");
+    assert!(hosts.run(&["dismiss", "k", "--yes"]).status.success());
+    hosts.run(&["overdue", "k"]).is(0, "", "");
+    assert!(hosts.run(&["forget", "k", "--yes"]).status.success());
+    hosts.pass("03:01", &[&running]);
+    fail_late(&hosts, &running, 1);
+    assert_has(&hosts.run(&["metrics"]).stdout, &["dlock_failures_total{key=\"k\"} 1"]);
+}
+
+#[test]
+fn more_late_failures_than_a_record_keeps_count_and_outlast_alarm_after() {
+    let store = Store::new();
+    let (hosts, running) = start(&store, "--alarm-after 20m", &format!("{HOLD}; exit 3"));
+    for minute in 0..=20 {
+        assert_eq!(alarms(&store).len(), 0, "{minute}");
+        if minute > 0 {
+            hosts.set(&format!("03:{minute:02}"));
+        }
+        fail_late(&hosts, &running, minute);
+    }
+    assert_has(&await_alarm(&store, 1), &["It has had no success since it was due at 2025-03-01T03:00"]);
+    assert_has(&hosts.run(&["metrics"]).stdout, &["dlock_failures_total{key=\"k\"} 21"]);
+}
+
 #[test]
 fn a_command_that_runs_on_gives_no_recovery_before_its_end() {
     let store = Store::new();
@@ -193,7 +236,7 @@ fn a_command_that_has_run_on_is_still_stopped() {
         running.await_log("'k' has failed");
         assert_has(&await_alarm(&store, 1), &["its command had run on"]);
         wait_for("the end of the command", || !is_alive(await_number(&store.path("pid"))));
-        hosts.run(&["overdue", "k", "--grace", "0"]).is(0, "", "");
+        assert_eq!(hosts.run(&["overdue", "k"]).status.code(), Some(1));
     }
 }
 
@@ -208,6 +251,22 @@ fn a_command_runs_on_only_if_the_store_has_recorded_that() {
         assert!(!is_alive(await_number(&store.path("pid"))));
         assert_eq!((running.count("runs on without"), running.count("stopping the command")), (0, 1));
         assert_eq!(running.count("suspended"), 0);
+    });
+}
+
+#[test]
+#[cfg(feature = "redis")]
+fn a_success_during_an_outage_counts_afterwards() {
+    on_server(|store, server| {
+        let (hosts, running) = start(store, "--ttl 6s --start-within 20s", HOLD);
+        hosts.set("03:00:31");
+        running.await_log("runs on");
+        server.signal(nix::sys::signal::Signal::SIGSTOP);
+        hosts.set("03:00:50");
+        fs::remove_file(store.path("hold")).expect("the command runs");
+        running.await_log("'k' has succeeded");
+        server.signal(nix::sys::signal::Signal::SIGCONT);
+        wait_for("the success", || !store.status("k")["schedule"]["last_success"].is_null());
     });
 }
 

@@ -416,6 +416,11 @@ fn all_hosts_use_the_zone_of_the_last_loop_that_has_started() {
     assert_eq!(starts(&store), ["01:00", "03:00", "05:00"]);
     assert_eq!(utc.count("'k' follows the zone CET-1CEST,M3.5.0,M10.5.0/3, as stored by berlin, in place of UTC;"), 1);
     assert_eq!((utc.count("follows the zone"), berlin.count("follows the zone")), (1, 0));
+
+    berlin.stop();
+    hosts.write("# dlock: k\n0 */2 * * * true\n# dlock: added\n0 9 * * * true\n");
+    utc.await_count("loaded", 2);
+    hosts.await_due("added", "2025-03-01T08:00");
 }
 
 #[test]
