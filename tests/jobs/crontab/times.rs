@@ -340,7 +340,8 @@ fn replace_stops_only_its_own_job(store: &Store) {
     wait_for("the first runs", || starts(store).len() == 3);
     hosts.pass("03:02", &[&running]);
     wait_for("their replacements", || starts(store).len() == 6);
-    [Signal::SIGTERM, Signal::SIGINT].into_iter().for_each(|signal| running.signal(signal));
+    running.signal(Signal::SIGTERM);
+    running.signal(Signal::SIGINT);
     running.ends();
 }
 
