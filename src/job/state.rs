@@ -132,11 +132,13 @@ impl<'a> JobState<'a> {
 
     /// Returns the last result if it is the failure of a command that has run on, unless it is dismissed.
     ///
-    /// The job is not due for that time again. So it gets no further attempt, and only its next success ends the failure.
+    /// The job is not due for that time again. So it gets no further attempt, and only a later success ends the failure, also one of `--again`.
     pub(crate) fn late_failure(self) -> Option<&'a Event> {
         let end = self.record.may_have_side_leases().then(|| self.results().pop())??;
         let time = end.info.runs_on.as_ref()?.occurrence.time;
-        (!end.is_success() && !self.is_dismissed(time)).then_some(end)
+        let is_repeated =
+            |run: &Event| run.at > end.at && run.is_success() && run.info.job_of.as_ref() == Some(&self.record.key);
+        (!end.is_success() && !self.is_dismissed(time) && !self.record.events.iter().any(is_repeated)).then_some(end)
     }
 
     /// Returns whether `dlock overdue` lists the job.

@@ -47,7 +47,7 @@ pub(crate) fn table(jobs: &[JobState]) -> Table {
             Some(job.record.key.to_string()),
             missed_time(job).map(messages::local_time),
             Some(result(job, attempt.as_ref())),
-            Some(attempts(job)),
+            only_failure(job).is_none().then(|| attempts(job)),
             attempt.as_ref().map(|attempt| messages::local_time(attempt.at)),
             attempt.as_ref().map(|attempt| attempt.info.to_string()),
             job.schedule().map(|schedule| format!("{} {}", schedule.expression, schedule.zone)),
@@ -62,8 +62,14 @@ fn only_failure(job: JobState<'_>) -> Option<&Event> {
     job.late_failure().filter(|_| !job.is_overdue())
 }
 
+/// Returns since when the job has had no success, as far as its record tells.
 fn missed_time(job: JobState) -> Option<Timestamp> {
-    only_failure(job).and_then(|end| Some(end.info.runs_on.as_ref()?.occurrence.time)).or_else(|| job.due())
+    if only_failure(job).is_none() {
+        return job.due();
+    }
+    let failures = job.results().into_iter().rev().take_while(|end| !end.is_success());
+    let times = failures.filter_map(|end| Some(end.info.runs_on.as_ref()?.occurrence.time));
+    times.filter(|time| Some(*time) > job.dismissed_until()).min()
 }
 
 /// Returns what has become of the last `attempt` since the job was due. A later attempt does not hide a failure.

@@ -20,7 +20,9 @@ pub(super) const ALARM: &str =
     "DLOCK_ALARM=text=$(cat); printf '%s\\n\\f' \"$DLOCK_REASON $DLOCK_KEY $DLOCK_SCHEDULED|$text\" >>alarms\n";
 
 pub(super) fn alarms(store: &Store) -> Vec<String> {
-    fs::read_to_string(store.path("alarms")).unwrap_or_default().split_terminator('\x0c').map(String::from).collect()
+    let text = fs::read_to_string(store.path("alarms")).unwrap_or_default();
+    // The last one may be half written.
+    text.split_inclusive('\x0c').filter_map(|alarm| alarm.strip_suffix('\x0c')).map(String::from).collect()
 }
 
 /// Waits for this number of alarms, and returns the last one.

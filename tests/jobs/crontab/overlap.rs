@@ -104,7 +104,7 @@ fn fail_late(hosts: &Hosts, running: &Loop, minute: usize) {
 }
 
 #[test]
-fn all_views_show_a_late_failure_until_it_is_dismissed() {
+fn all_views_show_a_late_failure_until_it_is_dismissed_or_repeated() {
     let store = Store::new();
     let (hosts, running) = start(&store, "", &format!("{HOLD}; exit 3"));
     fail_late(&hosts, &running, 0);
@@ -120,6 +120,11 @@ fn all_views_show_a_late_failure_until_it_is_dismissed() {
     hosts.pass("03:01", &[&running]);
     fail_late(&hosts, &running, 1);
     assert_has(&hosts.run(&["metrics"]).stdout, &["dlock_failures_total{key=\"k\"} 1"]);
+
+    assert_eq!(hosts.run(&["overdue", "k"]).status.code(), Some(1));
+    write_as(&store, "mended", "# dlock: k --overlap\n* 3 * * * true\n");
+    assert!(hosts.run(&["cron", "mended", "--run", "k", "--again"]).status.success());
+    hosts.run(&["overdue", "k"]).is(0, "", "");
 }
 
 #[test]
